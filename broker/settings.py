@@ -426,7 +426,7 @@ class TransactionLimits:
 class QueueLimits:
     """Limits for one subscription's queue of dead letters that are waiting to be published."""
 
-    max_batch_bytes: int = 256 * KIB
+    max_batch_bytes: int = MIB
     """Maximum payload bytes copied to another topic in one batch. A larger message is sent alone.
     """
     max_batch_messages: int = 1_000

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Final
 
@@ -28,6 +29,11 @@ FAILED_AT_MS: Final = "dead_letter.failed_at_ms"
 PUBLISHED_AT_MS: Final = "dead_letter.published_at_ms"
 PRODUCER: Final = "dead_letter.producer"
 SEQUENCE_ID: Final = "dead_letter.sequence_id"
+DETAILS: Final = frozenset(
+    {MESSAGE_ID, ATTEMPTS, REASON, FAILED_AT_MS, PUBLISHED_AT_MS, PRODUCER, SEQUENCE_ID}
+)
+"""The properties of the newest failure that do not say where the message is moved back to."""
+_NEWEST: Final = DETAILS | {TOPIC, SUBSCRIPTION, MEMBER}
 BEFORE: Final = "before."
 MAX_LEVELS: Final = 8
 """The maximum number of `dead_letter.*` property sets in a message.
@@ -105,16 +111,23 @@ class DeadLetter:
         )
 
 
-def with_dead_letter(properties: Mapping[str, str], letter: DeadLetter) -> dict[str, str]:
-    """Return a message's properties, plus `dead_letter.*` properties that describe a new failure.
+def has_dead_letter(properties: Mapping[str, str]) -> bool:
+    """Return whether a message has any `dead_letter.*` property."""
+    return PREFIX in "".join(properties) and any(key.startswith(PREFIX) for key in properties)
+
+
+def with_dead_letter(properties: Mapping[str, str], letter: Mapping[str, str]) -> dict[str, str]:
+    """Return a message's properties, plus `letter`, the `DeadLetter.properties` of a new failure.
 
     Properties from earlier failures are kept but renamed. For example, `dead_letter.reason` becomes
     `dead_letter.before.reason`.
     """
+    if not has_dead_letter(properties):
+        return {**properties, **letter}
     own, levels = _levels(properties)
     if len(levels) >= MAX_LEVELS:
         del levels[MAX_LEVELS - 2 : -1]
-    return own | letter.properties() | _level_properties(levels, 1)
+    return {**own, **letter, **_level_properties(levels, 1)}
 
 
 def without_dead_letter(properties: Mapping[str, str], topic: str) -> dict[str, str]:
@@ -123,6 +136,9 @@ def without_dead_letter(properties: Mapping[str, str], topic: str) -> dict[str, 
     If the message once failed in that topic, the result is the properties that it had before that
     failure. Otherwise the result is its properties without any `dead_letter.*` properties.
     """
+    own = {key: value for key, value in properties.items() if key not in _NEWEST}
+    if not has_dead_letter(own):
+        return own
     own, levels = _levels(properties)
     base = TopicName.parse(topic).base
     for number, level in enumerate(levels, start=1):
@@ -176,6 +192,7 @@ def short_reason(reason: str) -> str:
     return encoded[: MAX_REASON_BYTES - 3].decode(errors="ignore") + "…"
 
 
+@lru_cache(256)
 def default_dead_letter_topic(topic: str, subscription: str) -> str:
     """Return the default dead-letter topic, TOPIC-SUBSCRIPTION-dead in the same namespace.
 

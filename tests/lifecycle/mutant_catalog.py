@@ -512,8 +512,8 @@ CATALOG = (
         (
             Change(
                 "broker/topic/forwarding/copies.py",
-                "encode_provenance(copy.origin, copy.recipient)",
-                "encode_provenance(copy.origin)",
+                "if one.scheduled else one, recipient)",
+                "if one.scheduled else one)",
             ),
         ),
         sites=1,

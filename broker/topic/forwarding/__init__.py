@@ -8,7 +8,7 @@ Modules, in reading order:
 
 - `forward_queue`: moves one subscription's messages to one target topic, exactly once.
 - `batch`: the messages that wait to be copied, and the next batch of copies.
-- `copies`: copies messages and encodes them as a new batch.
+- `copies`: copies messages by column, and encodes them as a new batch.
 - `partitions`: routes messages to the partitions of the target topic.
 - `topic_queues`: holds the `ForwardQueue` objects of one source topic.
 - `dead_letters`: sends failed messages to the dead-letter topic.

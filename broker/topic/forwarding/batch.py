@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from itertools import accumulate, takewhile
+from typing import NamedTuple
 
-from broker.topic.forwarding.copies import Copy, Labels
+from broker.topic.forwarding.copies import Copies, Labels, payload_sizes
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.state_records import PlannedPart
-from magnetar.entry import parse_header, parse_prefix
+from magnetar.entry import NO_SCHEMA_VERSION, EntryView, indexes_of, parse_header, parse_prefix
 from magnetar.errors import InvalidFrame
+
+OVERHEAD_BYTES = 64
+"""The approximate size of a copy's provenance, checksum and lengths."""
 
 OnSettled = Callable[[int], None]
 """Called with a bitmask of the messages that no longer need to be copied.
@@ -74,36 +79,62 @@ class QueuedEntry:
             self.on_settled(mask)
 
 
-@dataclass(frozen=True, slots=True)
-class Piece:
+class Piece(NamedTuple):
     """A subset of the messages of a `QueuedEntry`."""
 
     queued: QueuedEntry
     mask: int
 
+    def split(self, count: int) -> tuple[Piece, Piece]:
+        """Return the first `count` messages, and the others. Either may be empty."""
+        mask = self.mask
+        if count < mask.bit_count():
+            mask &= (1 << indexes_of(mask)[count]) - 1
+        return Piece(self.queued, mask), Piece(self.queued, self.mask ^ mask)
 
-@dataclass(slots=True)
+
 class ForwardBatch:
-    """A batch of message copies for another topic. `pieces[i]` is the original of `copies[i]`."""
+    """A batch of copies for another topic. `pieces` are their originals, in the same order."""
 
-    pieces: list[Piece] = field(default_factory=list)
-    copies: list[Copy] = field(default_factory=list)
-    size_bytes: int = 0
-    is_closed: bool = False
-    _masks: dict[tuple[int, int], int] = field(default_factory=dict)
+    def __init__(self, max_messages: int, max_bytes: int) -> None:
+        self.pieces: list[Piece] = []
+        self.copies = Copies()
+        self.is_closed = False
+        """Whether it is full, or the next message cannot share a batch with its messages."""
+        self.recipient = ""
+        """The only subscription that gets the copies, or "" if all do."""
+        self.schema_version = NO_SCHEMA_VERSION
+        self.first_key: str | None = None
+        self._group: int | None = None
+        """The `EntryView.batch_group` of all its messages."""
+        self._room_messages = max_messages
+        self._room_bytes = max_bytes
+        self._masks: dict[tuple[int, int], int] = {}
 
-    def add(self, piece: Piece, copy: Copy) -> None:
+    def fitting(self, view: EntryView, indexes: list[int], labels: Labels) -> list[int]:
+        """Return the first of these messages that may join. If none may, the batch is closed."""
+        group = view.batch_group(indexes[0])
+        if self.pieces and (group, labels.recipient) != (self._group, self.recipient):
+            self.is_closed = True
+            return []
+        if group is None or len(indexes) == 1:
+            return indexes[:1]
+        ends = accumulate(_sizes(view, indexes[: self._room_messages], labels))
+        indexes = indexes[: min(bisect_left([*ends], self._room_bytes) + 1, self._room_messages)]
+        return [*takewhile(lambda index: view.batch_group(index) == group, indexes)]
+
+    def add(self, piece: Piece, view: EntryView, entry: StoredEntry, indexes: list[int]) -> None:
+        """Copy messages that `fitting` has returned, or none. Raises the errors of `Copies.add`."""
+        queued, first = piece.queued, indexes[0]
+        if not self.pieces:
+            self.recipient, self.first_key = queued.labels.recipient, view.key(first)
+            self._group, self.schema_version = view.batch_group(first), view.schema_version(first)
+        self.copies.add(view, entry, indexes, queued.labels)
         self.pieces.append(piece)
-        self.copies.append(copy)
-        self.size_bytes += copy.size_bytes
-        self._masks[piece.queued.key] = self.mask_of(piece.queued) | piece.mask
-
-    def accepts(self, group: int | None, recipient: str) -> bool:
-        """Return whether a message of this `batch_group` may join. If not, the batch is closed."""
-        if self.copies:
-            first = self.copies[0]
-            self.is_closed |= group is None or (group, recipient) != (first.group, first.recipient)
-        return not self.is_closed
+        self._masks[queued.key] = self.mask_of(queued) | piece.mask
+        self._room_messages -= len(indexes)
+        self._room_bytes -= sum(_sizes(view, indexes, queued.labels))
+        self.is_closed = self._group is None or self._room_messages <= 0 or self._room_bytes <= 0
 
     def mask_of(self, queued: QueuedEntry) -> int:
         """Return a bitmask of the entry's messages that are already in this batch."""
@@ -111,11 +142,17 @@ class ForwardBatch:
 
     def cut(self) -> list[Piece]:
         """Shorten the batch to its first half, and return the originals of the removed copies."""
-        middle = len(self.copies) // 2
-        rest = self.pieces[middle:]
-        del self.pieces[middle:], self.copies[middle:]
-        for piece in rest:
-            self._masks[piece.queued.key] &= ~piece.mask
+        left = len(self.copies) // 2
+        self.copies.keep(left)
+        pieces, self.pieces, rest = self.pieces, [], []
+        for piece in pieces:
+            kept, removed = piece.split(left)
+            left -= kept.mask.bit_count()
+            if kept.mask:
+                self.pieces.append(kept)
+            if removed.mask:
+                rest.append(removed)
+                self._masks[piece.queued.key] &= ~removed.mask
         return rest
 
     @property
@@ -158,6 +195,15 @@ class PendingPieces:
         """The decompressed size of the log entry at the front of the queue."""
         return self._pieces[0].queued.size_bytes
 
+    def bytes_up_to(self, limit: int) -> int:
+        """Return the approximate size of the copies of all queued entries, or else `limit`."""
+        size_bytes = 0
+        for queued, _ in self._pieces:
+            added = queued.count * (queued.labels.added_bytes + OVERHEAD_BYTES)
+            if (size_bytes := size_bytes + queued.size_bytes + added) >= limit:
+                return limit
+        return size_bytes
+
     def add(self, piece: Piece) -> None:
         self._pieces.append(piece)
 
@@ -173,6 +219,10 @@ class PendingPieces:
         self._aside.append(piece)
         if key is not None:
             self._keys.add(key)
+
+    @property
+    def holds_keys(self) -> bool:
+        return bool(self._keys)
 
     def holds(self, key: str | None) -> bool:
         """Return whether this key is blocked by an earlier message that could not be sent."""
@@ -192,8 +242,16 @@ class PendingPieces:
         return taken
 
 
+def _sizes(view: EntryView, indexes: list[int], labels: Labels) -> list[int]:
+    """Return the approximate encoded size of each message's copy."""
+    header = view.header
+    added = header.properties_bytes // header.count + labels.added_bytes + OVERHEAD_BYTES
+    return [size + added for size in payload_sizes(view, indexes)]
+
+
 def _uncompressed_bytes(entry: StoredEntry) -> int:
     try:
-        return parse_header(parse_prefix(entry.body)[1]).uncompressed_bytes
+        header = parse_header(parse_prefix(entry.body)[1])
+        return header.uncompressed_bytes + header.properties_bytes
     except InvalidFrame:  # reported when the entry is copied
         return len(entry.body)

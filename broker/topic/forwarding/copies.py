@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence, Set
 from typing import Protocol
 
 from broker.topic.log.stored_entry import StoredEntry
@@ -17,10 +16,9 @@ from magnetar.entry import (
     encode_provenance,
     parse_prefix,
 )
-from magnetar.entry.layout import MAX_PROPERTIES, Flag, columns_except
+from magnetar.entry.layout import MAX_PROPERTIES, Column, Flag, columns_except
 from magnetar.errors import MagnetarError, NotSupported
-
-OVERHEAD_BYTES = 64
+from magnetar.message_id import MessageId
 
 _COPIED_COLUMNS = columns_except(
     Flag.CHECKSUMS,  # kept only if every message has one
@@ -33,32 +31,8 @@ _COPIED_COLUMNS = columns_except(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Copy:
-    """A copy of a message for another topic, without its delivery time and time to live."""
-
-    payload: bytes
-    checksum: int | None
-    key: str | None
-    """The key that orders the message."""
-    values: list[object]
-    """The message's other fields, which are copied unchanged."""
-    properties: dict[str, str]
-    origin: Provenance
-    """The original producer, which consumers of the copy see."""
-    codec: Codec
-    """The compression of the original batch."""
-    group: int | None
-    """The message's `EntryView.batch_group`."""
-    schema_version: int
-    recipient: str
-    """The only subscription that gets the copy, or "" if all do."""
-
-    @property
-    def size_bytes(self) -> int:
-        """The approximate encoded size of the message."""
-        texts = sum(len(key) + len(value) + 8 for key, value in self.properties.items())
-        return len(self.payload) + texts + OVERHEAD_BYTES
+Originals = Iterable[tuple[int, Provenance, dict[str, str]]]
+"""The index, the first producer and the properties of some messages of one entry."""
 
 
 class Labels(Protocol):
@@ -75,82 +49,126 @@ class Labels(Protocol):
     def refused(self, error: MagnetarError) -> None:
         """Handle that the target takes no copies for `recipient`."""
 
-    def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
-        """Return the complete properties for the copy of a message."""
+    @property
+    def omitted(self) -> Set[str]:
+        """The properties of the originals that `properties` does not need."""
+
+    @property
+    def added_bytes(self) -> int:
+        """The approximate size of the properties that each copy gains."""
+
+    def properties(
+        self, view: EntryView, entry: StoredEntry, originals: Originals
+    ) -> list[dict[str, str]]:
+        """Return the complete properties for the copies of these messages."""
 
 
-def copy_of(view: EntryView, entry: StoredEntry, index: int, labels: Labels) -> Copy:
-    """Copy one message.
+class Copies:
+    """Copies of messages for another topic, by column, without delivery times and times to live."""
 
-    Raises InvalidFrame or NotSupported if the message cannot be decoded or its copy cannot be
-    encoded.
-    """
-    name, sequence_id, time_ms, _ = view.origin(index)
-    properties = labels.properties(view, entry, index)
-    if len(properties) > MAX_PROPERTIES:
-        raise NotSupported(
-            f"cannot copy the message to another topic: the copy would have {len(properties):,}"
-            f" properties, and the limit is {MAX_PROPERTIES:,}; skip the message"
+    def __init__(self) -> None:
+        self._payloads: list[bytes] = []
+        self._checksums: list[int] = []
+        """It is shorter than the other columns if an original has no checksum."""
+        self._provenance: list[str] = []
+        self._properties: list[dict[str, str]] = []
+        self._values: dict[Column, list[object]] = {}
+        """The other columns. Each ends with the last original that has it."""
+        self._codec = Codec.NONE
+
+    def __len__(self) -> int:
+        return len(self._payloads)
+
+    def add(
+        self, view: EntryView, entry: StoredEntry, indexes: Sequence[int], labels: Labels
+    ) -> None:
+        """Copy all these messages of an entry, or none of them.
+
+        Raises InvalidFrame or NotSupported if a message cannot be decoded or its copy cannot be
+        encoded.
+        """
+        flags, recipient, before = view.header.flags, labels.recipient, len(self._payloads)
+        origins = [*map(view.origin, indexes)]
+        originals = zip(indexes, origins, view.properties_of(indexes, labels.omitted), strict=True)
+        properties = labels.properties(view, entry, originals)
+        if (most := max(map(len, properties))) > MAX_PROPERTIES:
+            raise NotSupported(
+                f"cannot copy the message to another topic: the copy would have {most:,}"
+                f" properties, and the limit is {MAX_PROPERTIES:,}; skip the message"
+            )
+        payloads = [*map(view.payload, indexes)]
+        values = [(one, view.values(one, indexes)) for one in _COPIED_COLUMNS if flags & one.flag]
+        if flags & Flag.CHECKSUMS and len(self._checksums) == before:
+            self._checksums += map(view.numbers(Flag.CHECKSUMS).__getitem__, indexes)
+        self._payloads += payloads
+        self._properties += properties
+        self._provenance += [
+            encode_provenance(one._replace(scheduled=None) if one.scheduled else one, recipient)
+            for one in origins
+        ]
+        for column, added in values:
+            self._filled(column, before).extend(added)
+        self._codec = max(self._codec, view.header.codec)
+
+    def _filled(self, column: Column, count: int) -> list[object]:
+        values = self._values.setdefault(column, [])
+        values += [column.default] * (count - len(values))
+        return values
+
+    def keep(self, count: int) -> None:
+        """Remove all but the first copies."""
+        own = self._payloads, self._checksums, self._provenance, self._properties
+        for values in (*own, *self._values.values()):
+            del values[count:]
+
+    def encode(
+        self, producer_name: str, first_sequence_id: int, now_ms: int, schema_version: int
+    ) -> bytes:
+        """Encode the copies as one batch.
+
+        The batch is compressed if any original was compressed. The original checksums are kept if
+        every copy has one.
+        """
+        count = len(self)
+        columns = Columns(
+            checksums=self._checksums if len(self._checksums) == count else None,
+            provenance=self._provenance,
+            properties=self._properties if any(self._properties) else None,
         )
-    return Copy(
-        view.payload(index),
-        view.checksum(index),
-        view.key(index),
-        [view.value(column, index) for column in _COPIED_COLUMNS],
-        properties,
-        Provenance(name, sequence_id, time_ms),
-        view.header.codec,
-        view.batch_group(index),
-        view.schema_version(index),
-        labels.recipient,
-    )
+        if schema_version != NO_SCHEMA_VERSION:
+            columns.schema_versions = [schema_version] * count
+        for column in self._values:
+            if (values := self._filled(column, count)).count(column.default) < count:
+                setattr(columns, column.name, values)
+        return encode_batch(
+            producer_name,
+            first_sequence_id,
+            self._payloads,
+            publish_time_ms=now_ms,
+            codec=self._codec,
+            columns=columns,
+            derived=True,
+        )
+
+
+def id_prefix(partition: int, entry: StoredEntry) -> str:
+    """Return the text of the id of each of an entry's messages, without the index at its end."""
+    return str(MessageId(partition, entry.ledger_id, entry.entry_id, 0)).removesuffix("0")
 
 
 def payload_bytes(view: EntryView, index: int) -> int:
     """Return the size of a payload without decompressing it."""
-    if view.header.flags & Flag.LENGTHS:
-        return view.numbers(Flag.LENGTHS)[index]
-    return view.header.uncompressed_bytes // view.count
+    return payload_sizes(view, [index])[0]
+
+
+def payload_sizes(view: EntryView, indexes: Sequence[int]) -> list[int]:
+    header = view.header
+    if header.flags & Flag.LENGTHS:
+        return [*map(view.numbers(Flag.LENGTHS).__getitem__, indexes)]
+    return [header.uncompressed_bytes // header.count] * len(indexes)
 
 
 def view_of(entry: StoredEntry) -> EntryView:
     """Return a view of a stored entry's messages. Raises InvalidFrame if the entry is damaged."""
     _, batch = parse_prefix(entry.body)
     return EntryView(batch)
-
-
-def encode_copies(
-    producer_name: str,
-    first_sequence_id: int,
-    copies: Sequence[Copy],
-    now_ms: int,
-    schema_version: int,
-) -> bytes:
-    """Encode message copies as one batch.
-
-    The batch is compressed if any original was compressed. The original checksums are kept if every
-    copy has a checksum.
-    """
-    checksums = [copy.checksum for copy in copies]
-    known = [checksum for checksum in checksums if checksum is not None]
-    properties = [copy.properties for copy in copies]
-    columns = Columns(
-        checksums=known if len(known) == len(copies) else None,
-        provenance=[encode_provenance(copy.origin, copy.recipient) for copy in copies],
-        properties=properties if any(properties) else None,
-    )
-    if schema_version != NO_SCHEMA_VERSION:
-        columns.schema_versions = [schema_version] * len(copies)
-    for number, column in enumerate(_COPIED_COLUMNS):
-        values = [copy.values[number] for copy in copies]
-        if values.count(column.default) < len(values):
-            setattr(columns, column.name, values)
-    return encode_batch(
-        producer_name,
-        first_sequence_id,
-        [copy.payload for copy in copies],
-        publish_time_ms=now_ms,
-        codec=max(copy.codec for copy in copies),
-        columns=columns,
-        derived=True,
-    )

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Protocol
 
 from broker.topic.forwarding.batch import Piece
+from broker.topic.forwarding.copies import Originals, id_prefix
 from broker.topic.forwarding.forward_queue import ForwardQueue, QueueHost, is_forwarding
 from broker.topic.forwarding.partitions import is_partition_of, planned
 from broker.topic.forwarding.topic_queues import TopicQueues
@@ -15,17 +17,23 @@ from broker.topic.state.subscription_name import group_of, member_of
 from magnetar.dead_letter import (
     BEFORE,
     MAX_LEVELS,
+    MESSAGE_ID,
     PREFIX,
+    PRODUCER,
+    PUBLISHED_AT_MS,
     REDRIVE,
+    SEQUENCE_ID,
     DeadLetter,
     default_dead_letter_topic,
+    has_dead_letter,
     with_dead_letter,
 )
 from magnetar.entry import EntryView
 from magnetar.errors import MagnetarError, NotSupported
-from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 
+LETTER_BYTES = 320
+"""The approximate size of a dead letter's properties, without topic, subscription and reason."""
 MAX_DEFAULT_TOPICS = 2
 """Limits how often a message moves on to a new, automatically named dead-letter topic.
 
@@ -58,7 +66,7 @@ class DeadLetterHost(Protocol):
         """Return the topic's subscriptions by name."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class DeadLetterLabels:
     """Supplies the properties of dead letters, as defined in `magnetar.dead_letter`."""
 
@@ -72,37 +80,49 @@ class DeadLetterLabels:
     to_default_topic: bool = False
     member: str = ""
     recipient: str = ""
+    omitted: frozenset[str] = frozenset()
 
     def refused(self, error: MagnetarError) -> None:
         """Do nothing, because dead letters have no recipient."""
 
-    def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
-        """Return the message's own properties, plus the properties that describe its failure.
+    @property
+    def added_bytes(self) -> int:
+        return LETTER_BYTES + len(self.topic) + len(self.subscription) + len(self.reason)
 
-        Raises NotSupported if the message would be dead-lettered in an endless loop.
+    def properties(
+        self, view: EntryView, entry: StoredEntry, originals: Originals
+    ) -> list[dict[str, str]]:
+        """Return each message's own properties, plus the properties that describe its failure.
+
+        Raises NotSupported if a message would be dead-lettered in an endless loop.
         """
-        properties = view.properties(index)
-        if is_forwarding(view.header.producer_name) and self._is_endless(properties):
-            raise NotSupported(
-                "cannot dead-letter a message that is already a dead letter: it could loop"
-                " forever between topics; skip the message, and stop the consumer from subscribing"
-                " to its own dead-letter topics"
-            )
-        producer_name, sequence_id, time_ms, _ = view.origin(index)
-        message_id = MessageId(self.partition, entry.ledger_id, entry.entry_id, index)
+        is_copy = is_forwarding(view.header.producer_name)
+        prefix, found = id_prefix(self.partition, entry), []
         letter = DeadLetter(
             topic=self.topic,
             subscription=self.subscription,
-            message_id=str(message_id),
+            message_id="",
             attempts=self.attempts,
             reason=self.reason,
             failed_at_ms=self.failed_at_ms,
-            published_at_ms=time_ms,
-            producer_name=producer_name,
-            sequence_id=sequence_id,
+            published_at_ms=0,
+            producer_name="",
+            sequence_id=0,
             member=self.member,
-        )
-        return with_dead_letter(properties, letter)
+        ).properties()
+        for index, (producer_name, sequence_id, time_ms, _), properties in originals:
+            if is_copy and self._is_endless(properties):
+                raise NotSupported(
+                    "cannot dead-letter a message that is already a dead letter: it could loop"
+                    " forever between topics; skip the message, and stop the consumer from"
+                    " subscribing to its own dead-letter topics"
+                )
+            letter[MESSAGE_ID] = f"{prefix}{index}"
+            letter[PUBLISHED_AT_MS] = str(time_ms)
+            letter[PRODUCER] = producer_name
+            letter[SEQUENCE_ID] = str(sequence_id)
+            found.append(with_dead_letter(properties, letter))
+        return found
 
     def _is_endless(self, properties: Mapping[str, str]) -> bool:
         """Return whether dead-lettering this message again could continue forever.
@@ -110,6 +130,8 @@ class DeadLetterLabels:
         A pattern subscription can match its own dead-letter topics. A message that keeps failing
         would then cycle between topics, or create an endless chain of dead-letter topics.
         """
+        if not has_dead_letter(properties):
+            return False
         prefixes = [PREFIX + BEFORE * level for level in range(MAX_LEVELS)]
         failed_in = [
             properties.get(f"{prefix}topic", "")
@@ -158,16 +180,15 @@ class TopicDeadLetters:
         host = self._host.queue_hosts().get(subscription)
         if not mask or host is None:
             return
-        topic, target = TopicName.parse(self._host.name), host.dead_letter_target
+        topic, target, group = self._host.name, host.dead_letter_target, group_of(subscription)
         labels = DeadLetterLabels(
-            topic.full,
-            topic.partition,
-            group_of(subscription),
+            topic,
+            _partition_in(topic),
+            group,
             attempts,
             reason,
             self._queues.context.clock.wall_ms(),
-            to_default_topic=target
-            == default_dead_letter_topic(topic.full, group_of(subscription)),
+            to_default_topic=target == default_dead_letter_topic(topic, group),
             member=member_of(subscription),
         )
         # Messages planned for a former target go there: only it knows whether they arrived.
@@ -196,7 +217,7 @@ class TopicDeadLetters:
         def pass_on(partition: str, piece: Piece) -> None:
             self._queue_to(subscription, partition).add([piece])
 
-        is_partition = TopicName.parse(target).partition >= 0
+        is_partition = _partition_in(target) >= 0
         queue = self._queues.queue(
             subscription,
             target,
@@ -241,6 +262,11 @@ class TopicDeadLetters:
                 if queue.routes is not None:
                     queue.routes.forget_count()
                 queue.add(pieces)
+
+
+@lru_cache(256)
+def _partition_in(topic: str) -> int:
+    return TopicName.parse(topic).partition
 
 
 def _renew_roles(queue: ForwardQueue, host: DeadLetterSource) -> None:

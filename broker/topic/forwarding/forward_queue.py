@@ -22,7 +22,7 @@ from typing import Final, Protocol
 from broker.api.requests import MessagePosition
 from broker.settings import QueueLimits
 from broker.topic.forwarding.batch import ForwardBatch, OnSettled, PendingPieces, Piece, QueuedEntry
-from broker.topic.forwarding.copies import Labels, copy_of, encode_copies, payload_bytes, view_of
+from broker.topic.forwarding.copies import Labels, payload_sizes, view_of
 from broker.topic.forwarding.partitions import PartitionRoutes
 from broker.topic.forwarding.port import Forwarder, ForwardProducer
 from broker.topic.log.stored_entry import StoredEntry
@@ -322,10 +322,15 @@ class ForwardQueue:
         producer = await self._open()
         if not self._waiting:
             return  # taken by another queue meanwhile
-        size_bytes = max(self._limits.max_batch_bytes, self._waiting.first_bytes)
+        # Under a publish rate limit, a large batch would delay the target's other producers.
+        messages_per_s, bytes_per_s = producer.publish_rate
+        max_bytes = paced_size(self._limits.max_batch_bytes, bytes_per_s)
+        max_bytes = self._waiting.bytes_up_to(min(max_bytes, producer.max_batch_bytes))
+        batch = ForwardBatch(paced_size(self._limits.max_batch_messages, messages_per_s), max_bytes)
+        size_bytes = max(max_bytes, self._waiting.first_bytes)
         tenant = TopicName.parse(self._host.topic_name).tenant
         async with self._context.budget.claim(tenant, self.target, size_bytes):
-            batch = await self._collect()
+            await self._collect(batch)
             self._sending = len(batch.copies)
             try:
                 if batch.copies:
@@ -416,7 +421,7 @@ class ForwardQueue:
 
     async def _send(self, producer: ForwardProducer, batch: ForwardBatch) -> None:
         name = producer_name(self._host.topic_name, self._host.name)
-        epoch, version = self._host.epoch, batch.copies[0].schema_version
+        epoch, version = self._host.epoch, batch.schema_version
         if version != NO_SCHEMA_VERSION:
             source, target = TopicName.parse(self._host.topic_name), TopicName.parse(self.target)
             version = await self._context.version_of_copy(source, version, target)
@@ -424,15 +429,14 @@ class ForwardQueue:
                 self._waiting.put_back(batch.pieces)
                 return
         first = producer.last_sequence_id + 1
-        encoded = encode_copies(name, first, batch.copies, self._clock.wall_ms(), version)
-        while len(encoded) > producer.max_batch_bytes:
+        encode = partial(batch.copies.encode, name, first, self._clock.wall_ms(), version)
+        while len(encoded := encode()) > producer.max_batch_bytes:
             if len(batch.copies) == 1:
                 [piece] = batch.pieces
                 batch.pieces = []
-                self._set_aside(piece, batch.copies[0].key, self._too_large(len(encoded), producer))
+                self._set_aside(piece, batch.first_key, self._too_large(len(encoded), producer))
                 return
             self._waiting.put_back(batch.cut())
-            encoded = encode_copies(name, first, batch.copies, self._clock.wall_ms(), version)
         plan = ForwardPlanned(self._host.name, self.target, first, batch.parts)
         self._host.forward_plans[self.target] = plan
         if self._host.durable:
@@ -443,7 +447,7 @@ class ForwardQueue:
             self._clear_plan(plan)  # definitely rejected, and the target cannot be asked later
             raise
         except (SubscriptionNotFound, NotSupported) as error:
-            if not batch.copies[0].recipient:
+            if not batch.recipient:
                 raise
             self._clear_plan(plan)
             self._drop_refused(batch, error)
@@ -488,14 +492,14 @@ class ForwardQueue:
 
     # --- collecting
 
-    async def _collect(self) -> ForwardBatch:
+    async def _collect(self, batch: ForwardBatch) -> None:
         """Fill a batch from the queue, skipping acknowledged messages.
 
         Each message is copied once, even if it was queued twice.
         """
-        batch, duplicates = ForwardBatch(), []
+        duplicates = []
         try:
-            while self._waiting and not (batch.is_closed or self._full(batch)):
+            while self._waiting and not batch.is_closed:
                 piece = self._waiting.pop()
                 queued, left = piece.queued, self._unacknowledged(piece)
                 if repeated := left & batch.mask_of(queued):
@@ -508,19 +512,6 @@ class ForwardQueue:
             raise
         finally:
             self._waiting.put_back(duplicates)
-        return batch
-
-    def _full(self, batch: ForwardBatch) -> bool:
-        """Return whether the batch has reached its size limit.
-
-        The limit is lower if the target topic has a publish rate limit, because a large batch would
-        then delay the topic's other producers.
-        """
-        assert self._producer is not None
-        messages_per_s, bytes_per_s = self._producer.publish_rate
-        return len(batch.copies) >= paced_size(
-            self._limits.max_batch_messages, messages_per_s
-        ) or batch.size_bytes >= paced_size(self._limits.max_batch_bytes, bytes_per_s)
 
     def _unacknowledged(self, piece: Piece) -> int:
         """Return a bitmask of the messages in `piece` that are still unacknowledged.
@@ -548,24 +539,30 @@ class ForwardQueue:
         except BaseException:
             self._waiting.put_back([piece])
             raise
-        producer, rest, recipient = self._producer, piece.mask, queued.labels.recipient
-        assert producer is not None
-        for index in indexes_of(piece.mask):
-            if self._full(batch) or not batch.accepts(view.batch_group(index), recipient):
-                self._waiting.put_back([Piece(queued, rest)])
+        indexes = batch.fitting(view, indexes_of(piece.mask), queued.labels)
+        piece, rest = piece.split(len(indexes))
+        if rest.mask:
+            self._waiting.put_back([rest])
+        if len(indexes) > 1 and not self._waiting.holds_keys:
+            with contextlib.suppress(*UNREADABLE, MessageTooLarge):  # the loop finds the cause
+                self._check_size(view, indexes)
+                batch.add(piece, view, entry, indexes)
                 return
+        for index in indexes:
             one = Piece(queued, 1 << index)
-            rest &= ~one.mask
             try:
-                key = view.key(index)
-                if self._waiting.holds(key):
+                if self._waiting.holds_keys and self._waiting.holds(key := view.key(index)):
                     self._waiting.set_aside(one, key)
-                elif (size_bytes := payload_bytes(view, index)) > producer.max_batch_bytes:
-                    self._set_aside(one, key, self._too_large(size_bytes, producer))
                 else:
-                    batch.add(one, copy_of(view, entry, index, queued.labels))
-            except UNREADABLE as error:
+                    self._check_size(view, [index])
+                    batch.add(one, view, entry, [index])
+            except (*UNREADABLE, MessageTooLarge) as error:
                 self._set_aside(one, _key_of(view, index), error)
+
+    def _check_size(self, view: EntryView, indexes: list[int]) -> None:
+        assert self._producer is not None
+        if (size_bytes := max(payload_sizes(view, indexes))) > self._producer.max_batch_bytes:
+            raise self._too_large(size_bytes, self._producer)
 
     def _set_aside(self, piece: Piece, key: str | None, error: MagnetarError) -> None:
         self._waiting.set_aside(piece, key)

@@ -31,7 +31,7 @@ from broker.api.requests import (
     RedriveRequest,
 )
 from broker.topic.dispatch.consumer_session import ConsumerSession
-from broker.topic.forwarding.copies import view_of
+from broker.topic.forwarding.copies import Originals, id_prefix, view_of
 from broker.topic.forwarding.forward_queue import ForwardQueue
 from broker.topic.forwarding.partitions import partition_of
 from broker.topic.forwarding.topic_queues import TopicQueues
@@ -39,7 +39,16 @@ from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.subscription_name import SEPARATOR, group_of
 from broker.topic.subscriptions.subscription import Subscription
-from magnetar.dead_letter import REDRIVEN_COUNT, REDRIVEN_FROM, DeadLetter, without_dead_letter
+from magnetar.dead_letter import (
+    DETAILS,
+    MEMBER,
+    REDRIVEN_COUNT,
+    REDRIVEN_FROM,
+    SUBSCRIPTION,
+    TOPIC,
+    DeadLetter,
+    without_dead_letter,
+)
 from magnetar.entry import EntryView, indexes_of
 from magnetar.errors import (
     ConnectionFailed,
@@ -50,7 +59,6 @@ from magnetar.errors import (
     NotSupported,
     TopicNotFound,
 )
-from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.levels import RECIPIENTS
@@ -79,22 +87,28 @@ class RedriveLabels:
     cancelled: bool = False
     queued_messages: int = 0
     queued_bytes: int = 0
+    omitted: frozenset[str] = DETAILS
+    added_bytes: int = 0  # the copies lose more properties than they gain
 
     def refused(self, error: MagnetarError) -> None:
         self.on_refused(self, error)
 
-    def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
-        """Return the properties for a redriven message.
+    def properties(
+        self, view: EntryView, entry: StoredEntry, originals: Originals
+    ) -> list[dict[str, str]]:
+        """Return the properties for redriven messages.
 
-        The properties that dead-lettering added since the message left the target topic are
-        removed. Two properties are set: the number of redrives, and the dead letter's topic and
-        message id.
+        The properties that dead-lettering added since a message left the target topic are removed.
+        Two properties are set: the number of redrives, and the dead letter's topic and message id.
         """
-        kept = without_dead_letter(view.properties(index), self.to)
-        before = kept.get(REDRIVEN_COUNT, "")
-        count = int(before) if before.isascii() and before.isdigit() and len(before) < 10 else 0
-        message_id = MessageId(self.partition, entry.ledger_id, entry.entry_id, index)
-        return kept | {REDRIVEN_COUNT: str(count + 1), REDRIVEN_FROM: f"{self.topic} {message_id}"}
+        prefix, found = f"{self.topic} {id_prefix(self.partition, entry)}", []
+        for index, _, properties in originals:
+            kept = without_dead_letter(properties, self.to)
+            before = kept.get(REDRIVEN_COUNT, "")
+            count = int(before) if before.isdigit() and before.isascii() and len(before) < 10 else 0
+            kept[REDRIVEN_COUNT], kept[REDRIVEN_FROM] = str(count + 1), f"{prefix}{index}"
+            found.append(kept)
+        return found
 
 
 class Destination(NamedTuple):
@@ -154,6 +168,14 @@ def _has_dead_letter(entry: StoredEntry) -> bool:
     return False
 
 
+def _failed_in(properties: dict[str, str]) -> tuple[str, str]:
+    """Return the topic and the subscription that have failed a dead letter, or empty names."""
+    if not (subscription := properties.get(SUBSCRIPTION)):
+        return "", ""
+    member = properties.get(MEMBER)
+    return properties.get(TOPIC, ""), subscription + SEPARATOR + member if member else subscription
+
+
 def _unacknowledged(subscription: Subscription, entry: StoredEntry) -> int:
     return entry.present & ~subscription.cursor.mask(entry.first_ordinal, entry.count)
 
@@ -189,6 +211,7 @@ class Redrive:
         self._chosen = 0
         self._resized: dict[TopicName, bool] = {}
         self._partitions: dict[str, int] = {}
+        self._routes: dict[Destination, list[Destination]] = {}
         self._replicated: dict[TopicName, set[str]] = {}
         self._existing: dict[TopicName, bool] = {}
         self._permitted = TTLCache[str, None](MAX_PERMITTED, PERMITTED_S, clock.monotonic_s)
@@ -303,24 +326,25 @@ class Redrive:
 
         If there is an `obstacle`, no message moves.
         """
+        indexes = indexes_of(mask)
         try:
-            view = view_of(entry)
-            targets = [
-                (index, await self._target(view, entry, index)) for index in indexes_of(mask)
-            ]
+            targets = await self._targets(view_of(entry), entry, indexes)
         except (InvalidFrame, NotSupported) as error:
             self.progress.refused += mask.bit_count()
             self.progress.problem = f"cannot decode entry {entry.position}: {error}"
             return {}
         masks: dict[Destination, int] = {}
-        for index, target in targets:
+        obstacles: dict[Destination, str] = {}
+        for index in indexes:
             if self._chosen_all:
                 break
+            if (target := targets.get(index)) and target.topic and target not in obstacles:
+                obstacles[target] = obstacle or await self._obstacle_at(target, entry)
             if target is None:
                 self.progress.unwanted += 1
             elif not target.topic:
                 self.progress.without_target += 1
-            elif problem := obstacle or await self._obstacle_at(target, entry):
+            elif problem := obstacles[target]:
                 self.progress.refused += 1
                 self.progress.problem = problem
             else:
@@ -407,42 +431,47 @@ class Redrive:
         queue.creates_target = not destination.recipient
         queue.enqueue(entry, mask, labels, settled)
 
-    async def _target(self, view: EntryView, entry: StoredEntry, index: int) -> Destination | None:
-        """Return where a message is redriven to, or None if the filter rejects it."""
-        wanted = self._request.filter
-        if wanted is not None and not wanted.wants(view, index):
-            return None
-        to, recipient = self._request.to, ""
-        if not to and (letter := DeadLetter.of(view.properties(index))) and letter.subscription:
-            to, recipient = letter.topic, letter.subscription
-            if letter.member:
-                recipient += SEPARATOR + letter.member
+    async def _targets(
+        self, view: EntryView, entry: StoredEntry, indexes: list[int]
+    ) -> dict[int, Destination]:
+        """Return where each message is redriven to, except those that the filter rejects."""
+        if (wanted := self._request.filter) is not None:
+            indexes = [index for index in indexes if wanted.wants(view, index)]
+        if self._request.to:
+            named = [(self._request.to, "")] * len(indexes)
+        else:
+            named = [*map(_failed_in, view.properties_of(indexes, DETAILS))]
+        routes = {one: await self._route(*one) for one in dict.fromkeys(named)}
+        targets = {}
+        for index, one in zip(indexes, named, strict=True):
+            route = routes[one]
+            count = len(route)
+            targets[index] = route[partition_of(view, entry, index, count) if count > 1 else 0]
+        return targets
+
+    async def _route(self, to: str, recipient: str) -> list[Destination]:
+        """Return the destination of the messages for a topic, or one for each of its partitions."""
         try:
             name = TopicName.parse(to)
         except InvalidTopicName:
-            return Destination("")
+            return [Destination("")]
         await self._check_permission(to)  # the target may come from an untrusted message
+        whole = [Destination(name.full, recipient)]
         if recipient and not await self._exists(name.base):
-            return Destination(name.full, recipient)  # a lookup of its partitions would create it
-        return Destination(await self._partition_for(name, view, entry, index), recipient)
+            return whole  # a lookup of its partitions would create it
+        if name.partition >= 0 and (self._request.to or not await self._keys_moved(name)):
+            return whole
+        if (base := Destination(name.base.full, recipient)) not in self._routes:
+            numbers = range(await self._partitions_of(base.topic))
+            partitions = [Destination(name.base.with_partition(x).full, recipient) for x in numbers]
+            self._routes[base] = partitions or [base]
+        return self._routes[base]
 
     async def _exists(self, topic: TopicName) -> bool:
         if topic not in self._existing:
             forwarder = self._host.forward_queues.context.forwarder
             self._existing[topic] = await forwarder.exists(topic.full)
         return self._existing[topic]
-
-    async def _partition_for(
-        self, name: TopicName, view: EntryView, entry: StoredEntry, index: int
-    ) -> str:
-        if name.partition >= 0:
-            if self._request.to or not await self._keys_moved(name):
-                return name.full
-            name = name.base
-        partitions = await self._partitions_of(name.full)
-        if not partitions:
-            return name.full
-        return name.with_partition(partition_of(view, entry, index, partitions)).full
 
     async def _keys_moved(self, partition: TopicName) -> bool:
         """Return whether the topic was resized, or was re-created without this partition."""

@@ -7,6 +7,7 @@ from array import array
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from io import BytesIO
+from itertools import chain
 from typing import Any, cast
 
 from crc32c import crc32c
@@ -95,21 +96,25 @@ def _bytes_column(values: Sequence[bytes | None]) -> bytes:
     return column_bytes(lengths) + b"".join([value for value in values if value is not None])
 
 
-def _properties_block(properties: Mapping[str, str] | None) -> bytes:
-    if not properties:
-        return b""
+class _SizedTexts(dict[str, bytes]):
+    """Encodes each text once, with its length. The messages of a batch repeat most of theirs."""
+
+    def __missing__(self, text: str) -> bytes:
+        encoded = text.encode()
+        sized = self[text] = len(encoded).to_bytes(4, "little") + encoded
+        return sized
+
+
+def _properties_block(properties: Mapping[str, str], sized: Callable[[str], bytes]) -> bytes:
     if len(properties) > MAX_PROPERTIES:
         raise InvalidArgument(f"too many properties: a message may have at most {MAX_PROPERTIES}")
-    parts = [len(properties).to_bytes(2, "little")]
-    for pair in properties.items():
-        for text in pair:
-            encoded = text.encode()
-            parts += (len(encoded).to_bytes(4, "little"), encoded)
-    return b"".join(parts)
+    texts = map(sized, chain.from_iterable(properties.items()))
+    return len(properties).to_bytes(2, "little") + b"".join(texts)
 
 
 def _properties_section(properties: Properties) -> bytes:
-    blocks = [_properties_block(block) for block in properties]
+    sized = _SizedTexts().__getitem__
+    blocks = [_properties_block(block, sized) if block else b"" for block in properties]
     return column_bytes(array(U32, map(len, blocks))) + b"".join(blocks)
 
 

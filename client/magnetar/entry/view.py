@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from base64 import b64decode
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence, Set
 from contextlib import suppress
-from itertools import accumulate, pairwise
+from itertools import accumulate, compress, pairwise
 from struct import Struct
-from typing import Any, AnyStr
+from typing import Any, AnyStr, NamedTuple
 
 from crc32c import crc32c
 
@@ -291,6 +291,39 @@ class EntryView:
         first, last = self._properties_span(index)
         return _read_properties(bytes(self._buffer[first:last]))
 
+    def properties_of(
+        self, indexes: Sequence[int], omitted: Set[str] = frozenset()
+    ) -> list[dict[str, str]]:
+        """Return the `properties` of these messages, without the names in `omitted`.
+
+        It is faster than `properties` if the messages have the same names and sizes of values.
+        """
+        if not self.header.flags & Flag.PROPERTIES:
+            return [{} for _ in indexes]
+        buffer, found = self._buffer, []
+        layouts: dict[int, _Layout | None] = {}
+        spans = map(self._properties_span, map(self._place, indexes) if self.picked else indexes)
+        for first, last in spans:
+            size = last - first
+            if (layout := layouts.get(size)) is not None:
+                fields = layout.unpack(buffer, first)
+                if fields[::2] == layout.frames:
+                    try:
+                        values = map(bytes.decode, compress(fields[1::2], layout.wanted))
+                        found.append(dict(zip(layout.names, values, strict=False)))
+                        continue
+                    except UnicodeDecodeError:
+                        pass  # reported below
+            properties = _read_properties(block := bytes(buffer[first:last]))
+            if size not in layouts:
+                layouts[size] = None  # a layout pays only for a size that recurs
+            elif layout is None:
+                layouts[size] = _layout_of(block, properties, omitted)
+            for name in omitted:
+                properties.pop(name, None)
+            found.append(properties)
+        return found
+
     def _properties_span(self, index: int) -> tuple[int, int]:
         ends = self._columns.get(Flag.PROPERTIES)
         start = self.header.columns_start + self.header.columns_bytes
@@ -466,3 +499,28 @@ def _read_properties(block: bytes) -> dict[str, str]:
             "invalid batch: a message's properties do not add up to their declared size"
         )
     return dict(zip(texts[::2], texts[1::2], strict=True))
+
+
+class _Layout(NamedTuple):
+    """Reads the properties of all messages that have the same names and sizes of values."""
+
+    unpack: Callable[[Buffer, int], tuple[bytes, ...]]
+    """Returns each value after its frame. An omitted value is empty."""
+    frames: tuple[bytes, ...]
+    """The bytes before each value: its name, and the lengths of both."""
+    wanted: list[bool]
+    names: list[str]
+    """The names of the wanted values."""
+
+
+def _layout_of(block: bytes, properties: dict[str, str], omitted: Set[str]) -> _Layout | None:
+    """Return the layout of a block with these properties, or None if it has none or repeats one."""
+    wanted, form = [name not in omitted for name in properties], "<"
+    for number, (name, value) in enumerate(properties.items()):
+        frame = len(name.encode()) + (8 if number else 10)  # the first also has the count
+        form += f"{frame}s{'' if wanted[number] else '0s'}{len(value.encode())}"
+        form += "s" if wanted[number] else "x"
+    if not properties or (layout := Struct(form)).size != len(block):
+        return None
+    names = [*compress(properties, wanted)]
+    return _Layout(layout.unpack_from, layout.unpack(block)[::2], wanted, names)

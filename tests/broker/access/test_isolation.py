@@ -9,7 +9,7 @@ import pytest
 
 from broker.node import BrokerNode
 from magnetar import Client, ConsumerType, DeadLetterPolicy, Message
-from magnetar.dead_letter import DeadLetter, with_dead_letter
+from magnetar.dead_letter import DeadLetter
 from magnetar.errors import InvalidArgument, Unauthorized
 from tests.broker.access.guarded import ORDERS, WAIT_MS, access, bearer, client, get, prepare
 from tests.support.cluster import InProcessCluster
@@ -82,7 +82,7 @@ async def test_by_pattern(root: Client, boss: Client) -> None:
 
 
 async def test_by_a_dead_letter_that_names_a_foreign_origin(root: Client, boss: Client) -> None:
-    forged = with_dead_letter({}, DeadLetter(THEIRS, "s", "1:1:-1:0", 1, "", 1, 1, "p", 1))
+    forged = DeadLetter(THEIRS, "s", "1:1:-1:0", 1, "", 1, 1, "p", 1).properties()
     await (await boss.create_producer(ORDERS)).send(b"planted", properties=forged)
     with pytest.raises(Unauthorized, match=f"produce on {THEIRS}"):
         await boss.redrive(ORDERS)

@@ -108,9 +108,9 @@ async def test_one_that_fails_everywhere_comes_to_rest(steps) -> None:
         assert (await client.admin.subscriptions.stats(topic, subscription)).backlog_messages == 1
 
 
-def given_up(number: int) -> DeadLetter:
+def given_up(number: int) -> dict[str, str]:
     topic = f"persistent://public/default/t{number}"
-    return DeadLetter(topic, "s", "", 1, str(number), 0, 0, "", 0)
+    return DeadLetter(topic, "s", "", 1, str(number), 0, 0, "", 0).properties()
 
 
 def test_one_that_goes_around_in_a_circle_does_not_grow_for_ever() -> None:
@@ -120,13 +120,13 @@ def test_one_that_goes_around_in_a_circle_does_not_grow_for_ever() -> None:
 
     reasons = [value for key, value in properties.items() if key.endswith("reason")]
     assert sorted(map(int, reasons)) == [0, *range(101 - MAX_LEVELS, 100)]
-    assert without_dead_letter(properties, given_up(0).topic) == {"color": "red"}
+    assert without_dead_letter(properties, "t0") == {"color": "red"}
 
 
 def test_one_that_goes_elsewhere_is_as_its_producer_sent_it() -> None:
     properties = with_dead_letter(with_dead_letter({"color": "red"}, given_up(1)), given_up(2))
 
     assert without_dead_letter(properties, "elsewhere") == {"color": "red"}
-    assert without_dead_letter(properties, f"{given_up(2).topic}-partition-3") == with_dead_letter(
+    assert without_dead_letter(properties, "t2-partition-3") == with_dead_letter(
         {"color": "red"}, given_up(1)
     )
