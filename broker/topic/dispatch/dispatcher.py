@@ -176,6 +176,7 @@ class Dispatcher[C: Consumer]:
     def pause_for_seek(self) -> None:
         """Pause, and forget what even `restart` keeps: dead letters and what clients may have."""
         self.pause()
+        self._log_reader.start_small()
         self._outcomes.forget_dead_lettering()
         self._sender.expiry.reset()
         self._outstanding.assume_sent_below(0)

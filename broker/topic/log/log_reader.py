@@ -21,6 +21,9 @@ from magnetar.runtime.clock import Clock
 LOST_RETRY_S = 10.0
 """The interval at which a lost entry is read again and the loss is reported to consumers."""
 NO_LIMIT = 1 << 63
+SEEK_READ_BYTES = 32 << 10
+"""The size of the first read after a seek. Each further read is `SEEK_READ_GROWTH` times larger."""
+SEEK_READ_GROWTH = 4
 
 
 class LogReader:
@@ -58,6 +61,8 @@ class LogReader:
         self._read_ahead = log.memory.read_ahead
         self._refill_bytes = 0
         """The next read starts when the buffer falls below this size."""
+        self._growing_bytes = NO_LIMIT
+        """The limit of the next read, while reads grow after a seek."""
         self._ledger_id = -1
         self._entry_id = -1
         self._task: asyncio.Task[None] | None = None
@@ -73,6 +78,10 @@ class LogReader:
         self.close()
         self._ledger_id, self._entry_id = after.ledger_id, after.entry_id
         self._next_ordinal = 0
+
+    def start_small(self) -> None:
+        """Read little and only on demand at first, since a consumer may soon seek again."""
+        self._growing_bytes = SEEK_READ_BYTES
 
     def read_again(self) -> None:
         """Drop what was read ahead, and continue at the same position."""
@@ -246,7 +255,12 @@ class LogReader:
             max_entries = self._limits.read_ahead_entries
             if max_bytes < self._limits.read_ahead_bytes:
                 max_entries = min(max_entries, max_bytes // ENTRY_OVERHEAD_BYTES)
-            found = await self.log.read(after, max_entries, max_bytes)
+            found = await self.log.read(after, max_entries, min(max_bytes, self._growing_bytes))
+        if self._growing_bytes < max_bytes:
+            self._growing_bytes *= SEEK_READ_GROWTH
+            self._refill_bytes = 0
+            return found
+        self._growing_bytes = NO_LIMIT
         # An entry that exceeds this reader's part of the budget would be evicted before its use.
         fits = found and len(found[-1].body) <= self._read_ahead.buffer_bytes(self.log.tenant)
         self._refill_bytes = max_bytes if fits else 0

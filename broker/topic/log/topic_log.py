@@ -9,6 +9,8 @@ from dataclasses import replace
 from functools import cached_property
 from typing import cast
 
+from cachetools import LRUCache
+
 from broker.api.requests import InitialPosition, MessagePosition
 from broker.topic.log.chunk_positions import first_chunk
 from broker.topic.log.compacted_blocks import CompactedBlocks
@@ -64,6 +66,7 @@ from magnetar.topic import TopicName
 from metadata.compaction import CompactedRun
 from metadata.gaps import Gaps
 from metadata.layouts import Marks
+from metadata.offloads import EntrySummary
 
 OnStored = Callable[[StoredEntry | MagnetarError], None]
 
@@ -73,6 +76,11 @@ NEAR_END_ENTRIES = 4
 """How many entries before the end of a ledger a binary search makes its first probe.
 
 Many searches look for a subscription's cursor, which is near the end if the consumers keep up.
+"""
+MAX_PROBES = 256
+"""How many of the entries that searches have read a topic remembers, once it has had a time seek.
+
+Binary searches begin with the same entries, so later ones need fewer reads.
 """
 
 
@@ -113,6 +121,7 @@ class TopicLog:
         """The total size of the entries that this owner has appended, including unconfirmed
         ones."""
         self.index = LogIndex(log)
+        self._probes: LRUCache[tuple[int, int], StoredEntry] | None = None
         self.offsets = OffsetState()
         self.transactions = TransactionState()
         self.priorities = PriorityIndex()
@@ -709,7 +718,7 @@ class TopicLog:
         low, high = await self._narrow(ledger_id, size, earlier)
         middle = max(high - NEAR_END_ENTRIES, low)
         while low < high:
-            entry = await self._entry(ledger_id, middle)
+            entry = await self._probe(ledger_id, middle)
             if entry is not None and earlier(entry):
                 low = middle + 1
             else:
@@ -732,7 +741,19 @@ class TopicLog:
     async def _first_entry(self, ledger_id: int) -> StoredEntry | None:
         """Like `_entry`, but the entry of an offloaded ledger is not read, and has no body."""
         first = Position(LedgerId(ledger_id), EntryId(0))
-        return self._summary_at(first) or await self._entry(ledger_id, 0)
+        return self._summary_at(first) or await self._probe(ledger_id, 0)
+
+    async def _probe(self, ledger_id: int, entry_id: int) -> StoredEntry | None:
+        """Like `_entry`, but the result may have no body."""
+        if (probes := self._probes) is None:
+            return await self._entry(ledger_id, entry_id)
+        if (known := probes.get((ledger_id, entry_id))) is not None:
+            return known
+        if (entry := await self._entry(ledger_id, entry_id)) is not None:
+            place = entry.ledger_id, entry.entry_id  # a later one, if this entry is lost
+            summary = EntrySummary(entry.first_ordinal, entry.count, entry.append_time_ms)
+            probes[place] = without_body(*place, summary)
+        return entry
 
     def _entries_of(self, ledger_id: int, closed_entries: int) -> int:
         last = self.managed.last_confirmed
@@ -782,10 +803,14 @@ class TopicLog:
             if inclusive:  # the id of a chunked message names its last chunk
                 entry = await first_chunk(entry, self)
             ordinal = entry.first_ordinal + position.start_index(entry.count, inclusive)
+            if entry.entry_id and ordinal < entry.end_ordinal:
+                return Position(LedgerId(entry.ledger_id), EntryId(entry.entry_id - 1)), ordinal
             return await self.before_ordinal(ordinal), ordinal
         if position is not None or (publish_time_ms <= 0 and initial is InitialPosition.EARLIEST):
             after = await self.before_ordinal(0)
         elif publish_time_ms > 0:
+            if self._probes is None:
+                self._probes = LRUCache(MAX_PROBES)
             after = await self.before_time(publish_time_ms)
         else:
             stable = self.stable_ordinal

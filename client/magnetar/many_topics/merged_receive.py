@@ -281,6 +281,7 @@ class MergedReceive[Link: ConsumerLink]:
             return True
         count = size_bytes = 0
         for link in self._ready:
+            link.open_window()
             error = link.trouble
             if link.queue_full or (error is not None and not isinstance(error, EndOfTopic)):
                 return True

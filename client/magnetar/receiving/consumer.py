@@ -45,7 +45,7 @@ from magnetar.receiving.ordered_queue import OrderedQueue
 from magnetar.receiving.poison_guard import PoisonGuard
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
 from magnetar.receiving.returns import Returns
-from magnetar.receiving.seeking import message_id_of, put_seek, seek_request
+from magnetar.receiving.seeking import message_id_of, seek_request
 from magnetar.receiving.transactional_acknowledgements import (
     Group,
     acknowledge_each,
@@ -237,6 +237,7 @@ class TopicConsumer(ConsumerLink, Consumer):
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
         policy = policy or self._options.batch_receive_policy or BatchReceivePolicy()
         max_messages = policy.max_num_message or self._queue.full_at
+        self.open_window()
         try:
             await self._wait_for_message(
                 policy.timeout_ms or None, max_messages, policy.max_num_bytes or None
@@ -411,7 +412,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         seek = seek_request(where, start_message_id_inclusive)
         await self._acknowledged()
         self._refuse_foreign(where)
-        await self._request(lambda request, request_id: put_seek(request, request_id, seek))
+        await self._seek(seek)
         self._forget_returns()
 
     async def _follow_seek(self) -> None:

@@ -31,6 +31,7 @@ from magnetar.message import Message, cluster_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.offer import Offer
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
+from magnetar.receiving.seeking import put_seek
 from magnetar.receiving.writer_schemas import checked_schema, writer_schemas
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
@@ -273,6 +274,15 @@ class ConsumerLink(KeptLink):
         """
         self._queue.share_window(links, MIN_SHARED_WINDOW)
 
+    def open_window(self) -> None:
+        """Prefetch fully although there was a seek, because the application waits for a batch.
+
+        :meta private:
+        """
+        self._queue.open_window()
+        if self._queue.permits_due:
+            self._wake()
+
     # Receiving.
 
     async def _receive(self, timeout_millis: int | None) -> Message:
@@ -364,6 +374,10 @@ class ConsumerLink(KeptLink):
             self._requests.pop(request_id, None)
             if fill_with_id in self._unsent:
                 self._unsent.remove(fill_with_id)
+
+    async def _seek(self, seek: pb.Seek) -> None:
+        self._queue.start_small()
+        await self._request(lambda request, request_id: put_seek(request, request_id, seek))
 
     def _reply_timeout(self) -> ReplyTimeout:
         return ReplyTimeout(self._stream, self._connections.settings.operation_timeout_s)

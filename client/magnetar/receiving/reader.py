@@ -226,7 +226,7 @@ class Reader[Value = Any](ConsumerLink, Closable):
         self._time_seek = seek if seek.publish_time_ms else None
         self._start, self._start_inclusive = _start_of(where), inclusive
         try:
-            await self._request(lambda request, request_id: put_seek(request, request_id, seek))
+            await self._seek(seek)
         except MagnetarError:
             self._start, self._start_inclusive, self._time_seek = before
             raise

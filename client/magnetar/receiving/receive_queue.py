@@ -38,6 +38,10 @@ SHARED_WINDOW = 256
 
 Each topic's cap is `MAX_WINDOW` divided by the number of topics, but at least this number.
 """
+SEEK_WINDOW_DIVISOR = 128
+"""A seek divides the window by this, because the application may want only a few messages."""
+SEEK_WINDOW_GROWTH = 4
+"""After a seek, the window grows by this many messages for each that the application takes."""
 HELD_ENTRIES = 100_000
 """The maximum number of unacknowledged entries for which the queue tracks received messages.
 
@@ -132,7 +136,10 @@ class ReceiveQueue:
         self._partition = partition
         self._fixed_window = fixed_window
         self._holds = holds
-        self._window = fixed_window or FIRST_WINDOW
+        self._full_window = fixed_window or FIRST_WINDOW
+        self._seek_window = MAX_PERMITS
+        self._window = self._full_window
+        """The smaller one of the two windows above, which differ only after a seek."""
         self._queues = 1
         self._shared_window = self._window
         self._limit = MAX_PERMITS
@@ -408,15 +415,32 @@ class ReceiveQueue:
         if self._fixed_window is not None:
             share = max(self._fixed_window // queues, min(min_window, self._fixed_window))
             self._shared_window = share
-            self._window = min(share, self._limit)
+            self._resize(min(share, self._limit))
         elif queues > self._queues:
-            self._window = max(self._window * self._queues // queues, min_window)
+            self._resize(max(self._full_window * self._queues // queues, min_window))
         self._queues = queues
 
     def limit_window(self, messages: int) -> None:
         """Keep a fixed window at or below this number, which may be 0."""
         self._limit = messages
-        self._window = min(self._shared_window, messages)
+        self._resize(min(self._shared_window, messages))
+
+    def start_small(self) -> None:
+        """Shrink a window that is not fixed for a seek, until the application takes messages."""
+        if self._fixed_window is None:
+            self._limit_after_seek(max(self._full_window // SEEK_WINDOW_DIVISOR, 1))
+
+    def open_window(self) -> None:
+        """Undo `start_small`, for an application that waits for many messages at once."""
+        self._limit_after_seek(MAX_PERMITS)
+
+    def _limit_after_seek(self, messages: int) -> None:
+        self._seek_window = messages if messages < MAX_WINDOW else MAX_PERMITS
+        self._resize(self._full_window)
+
+    def _resize(self, messages: int) -> None:
+        self._full_window = messages
+        self._window = min(messages, self._seek_window)
 
     def due_permits(self) -> int:
         """Return the number of flow permits to send to the broker now, and count them as granted.
@@ -444,7 +468,7 @@ class ReceiveQueue:
 
         Above this number no new flow permits are sent, so the broker may be unable to deliver more.
         """
-        return max(self._window * 3 // 4, 1)
+        return max(self._full_window * 3 // 4, 1)
 
     def time_to_check(self, position: Position, appended_ms: int) -> int:
         """Return `appended_ms` for a check, or 0 if this connection has delivered the entry."""
@@ -534,7 +558,7 @@ class ReceiveQueue:
     def _restart_window(self, messages: int) -> None:
         if self._fixed_window is None:
             self._max_window = messages
-            self._window = min(self._window, messages)
+            self._resize(min(self._full_window, messages))
 
     def abort_epoch_of(self, position: Position, index: int) -> int:
         """Return the abort epoch in which the application got this message, or 0 if it has none."""
@@ -620,6 +644,8 @@ class ReceiveQueue:
             self.last_handed_out = (*entry.position, entry.indexes[entry.next_index - 1])
             self.last_appended_ms = entry.appended_ms
             self.chunks.handed_out(entry.position)
+            if self._seek_window < MAX_PERMITS:
+                self._limit_after_seek(self._seek_window + SEEK_WINDOW_GROWTH * entry.next_index)
         self._mark_handed_out(entry)
 
     def _mark_handed_out(self, entry: ReceivedEntry) -> None:
@@ -635,7 +661,7 @@ class ReceiveQueue:
             largest = max(MAX_WINDOW // self._queues, SHARED_WINDOW)
             self._max_window += (view.count + 1) // 2
             window = min(max(window_bytes // (size + 32), 1), largest, self._max_window)
-            self._window = (self._window + window + 1) // 2
+            self._resize((self._full_window + window + 1) // 2)
 
 
 def _ignore() -> None:

@@ -60,6 +60,9 @@ class ScriptedLink:
     def ready_bytes(self) -> int:
         return sum(one.entry.view.message_bytes(0) for one in self.messages)
 
+    def open_window(self) -> None:
+        pass
+
     @property
     def queue_full(self) -> bool:
         return len(self.messages) >= self.full_at
