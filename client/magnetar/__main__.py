@@ -7,6 +7,7 @@ a signal to process 1 unless there is a handler.
 
 from __future__ import annotations
 
+import atexit
 import gc
 import os
 import signal
@@ -21,6 +22,7 @@ def main() -> None:
 
     gc.freeze()
     gc.enable()
+    atexit.register(gc.freeze)  # or the exit would search all objects for cycles
     run()
 
 

@@ -7,7 +7,6 @@ from contextlib import suppress
 from datetime import datetime
 
 from magnetar.admin.any_broker import AnyBroker
-from magnetar.admin.subscriptions import Subscriptions
 from magnetar.admin.transport import invoke
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import (
@@ -97,6 +96,8 @@ class StoredSubscription:
         self, topic: TopicName, where: MessageId | datetime | int | InitialPosition
     ) -> None:
         """Move the subscription in all partitions, to a time or to an end."""
+        from magnetar.admin.subscriptions import Subscriptions  # slow to import, and rarely needed
+
         if isinstance(where, MessageId):
             is_earliest = where == MessageId.earliest
             where = InitialPosition.Earliest if is_earliest else InitialPosition.Latest

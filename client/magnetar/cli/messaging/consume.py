@@ -24,6 +24,7 @@ from magnetar.cli.messaging.subscribing import (
 )
 from magnetar.cli.options import DEFAULT_URL, TOPIC_HELP, Count, Filter, ServiceUrl, Tags
 from magnetar.cli.parsing.units import in_unit
+from magnetar.errors import EndOfTopic, MagnetarError, OperationTimeout
 
 if TYPE_CHECKING:
     from magnetar import ConsumerType
@@ -94,13 +95,19 @@ def consume(
             replace_filter=replace_filter,
         ) as consumer,
     ):
-        warn_of_new_topics(client, topics or (), began_ms, may_be_patterns=True, is_consumer=True)
+        if topics and not _all_have_messages(consumer):  # the warning loads the admin client
+            warn_of_new_topics(client, topics, began_ms, may_be_patterns=True, is_consumer=True)
         _print(consumer, count, wait_ms, printer)
 
 
-def _print(consumer: Consumer, count: int, wait_ms: int, printer: Printer) -> None:
-    from magnetar.errors import EndOfTopic, OperationTimeout
+def _all_have_messages(consumer: Consumer) -> bool:
+    try:
+        return all(consumer.last_message_ids().values())
+    except MagnetarError:
+        return False
 
+
+def _print(consumer: Consumer, count: int, wait_ms: int, printer: Printer) -> None:
     printed = 0
     while limit := messages_wanted(count, printed):
         try:

@@ -15,8 +15,8 @@ import select
 import stat
 import sys
 import time
-from collections.abc import Sequence
-from itertools import accumulate
+from collections.abc import Iterable, Iterator
+from itertools import accumulate, islice
 from typing import Final
 
 from magnetar.cli.terminal import write_exactly
@@ -58,57 +58,62 @@ class Output:
             event & select.POLLERR for _, event in self._pipe.poll(0)
         )
 
-    def write(self, lines: Sequence[bytes]) -> None:
+    def write(self, lines: Iterable[bytes]) -> None:
         """Write the lines, and count the lines in `self.lines`.
 
         If stdout is a pipe, some lines may remain unwritten. Writing stops after MAX_WRITE_S, or
         when the pipe's reader exits.
         """
         if self._pipe is None:
-            text = b"".join([line + self._ending for line in lines])
+            ended = [line + self._ending for line in lines]
+            text = b"".join(ended)
             if self._escapes:
                 text = escaped_text(text.decode(errors="backslashreplace")).encode()
             write_exactly(text)
-            self.lines += len(lines)
+            self.lines += len(ended)
             return
-        at, until_s = 0, time.monotonic() + MAX_WRITE_S
-        while at < len(lines) and time.monotonic() < until_s:
-            chunk = self._next_lines(lines, at)
-            read = self._write_to_pipe(self._pipe, chunk)
+        chunks, until_s = self._chunks(lines), time.monotonic() + MAX_WRITE_S
+        chunk = next(chunks, None)
+        while chunk and time.monotonic() < until_s:
+            written = self._write_to_pipe(b"".join(chunk))
+            following = next(chunks, None)  # its lines are formatted while the pipe is being read
+            read = self._wait_until_read(self._pipe, chunk, written)
             self.lines += read
-            at += read
-            if read < len(chunk):
-                return
+            chunk = following if read == len(chunk) else None
 
-    def _next_lines(self, lines: Sequence[bytes], start: int) -> Sequence[bytes]:
-        stop, size = start + 1, len(lines[start]) + len(self._ending)
-        while self.lines >= SINGLY_WRITTEN_LINES and stop < len(lines):
-            size += len(lines[stop]) + len(self._ending)
-            if size > PAGE_BYTES:
-                break
-            stop += 1
-        return lines[start:stop]
+    def _chunks(self, lines: Iterable[bytes]) -> Iterator[list[bytes]]:
+        """Yield the lines with their endings, grouped as they are written to a pipe."""
+        ended = (line + self._ending for line in lines)
+        for line in islice(ended, max(SINGLY_WRITTEN_LINES - self.lines, 0)):
+            yield [line]
+        chunk: list[bytes] = []
+        size = 0
+        for line in ended:
+            if chunk and size + len(line) > PAGE_BYTES:
+                yield chunk
+                chunk, size = [], 0
+            chunk.append(line)
+            size += len(line)
+        yield chunk
 
-    def _write_to_pipe(self, pipe: select.poll, lines: Sequence[bytes]) -> int:
-        """Write the lines, wait until they are read, and return how many were read in full.
-
-        The result is less than `len(lines)` if the pipe's reader has exited.
-        """
-        text = b"".join([line + self._ending for line in lines])
+    def _write_to_pipe(self, text: bytes) -> int:
+        """Return the number of bytes written, which are fewer if the pipe's reader has exited."""
         written = 0
         try:
             while written < len(text):
                 written += os.write(sys.stdout.fileno(), memoryview(text)[written:])
-            pipe.poll()
         except BrokenPipeError:
             pass
-        read = written - _unread_bytes(sys.stdout.fileno())
-        if read == len(text):
+        return written
+
+    def _wait_until_read(self, pipe: select.poll, lines: list[bytes], written: int) -> int:
+        """Return how many lines were read in full, which are fewer if the reader has exited."""
+        ((_, events),) = pipe.poll()
+        if events == select.POLLOUT and written == sum(map(len, lines)):
             return len(lines)
+        read = written - _unread_bytes(sys.stdout.fileno())
         # Count by length, since a message may contain newlines.
-        return sum(
-            end <= read for end in accumulate(len(line) + len(self._ending) for line in lines)
-        )
+        return sum(end <= read for end in accumulate(map(len, lines)))
 
 
 def _small_pipe() -> select.poll | None:

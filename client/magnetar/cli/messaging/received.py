@@ -59,7 +59,7 @@ class Printer:
             details = sys.stdout.isatty() and not raw
         lines: dict[Format, Callable[[Message | StoredMessage], bytes]] = {
             Format.TABLE: partial(_detailed_line, place) if details else _content,
-            Format.JSON: _json_line,
+            Format.JSON: _json_lines(),
             Format.YAML: _yaml_document,
         }
         self._line = lines[output]
@@ -91,12 +91,11 @@ class Printer:
     def _print[Printable: Message | StoredMessage](
         self, messages: Sequence[Printable], settle: Settle[Printable] | None
     ) -> int:
-        lines = [self._line(message) for message in messages]
         read, before = 0, self._output.lines
         while read < len(messages):
             begin = read
             try:
-                self._output.write(lines[begin:])
+                self._output.write(map(self._line, messages[begin:]))
             finally:  # settle the printed messages even after an interrupt
                 read = self._output.lines - before
                 if settle is not None and read > begin:
@@ -163,15 +162,23 @@ def _word(text: str) -> str:
     return text if text.isprintable() and text and " " not in text else json.dumps(text)
 
 
-def _json_line(message: Message | StoredMessage) -> bytes:
-    return json.dumps(_fields(message)).encode()
+def _json_lines() -> Callable[[Message | StoredMessage], bytes]:
+    from magnetar.cli.messaging.received_json import received_json
+    from magnetar.message import Message
+
+    def line(message: Message | StoredMessage) -> bytes:
+        if isinstance(message, Message):
+            return received_json(message).encode()
+        return json.dumps(fields(message)).encode()
+
+    return line
 
 
 def _yaml_document(message: Message | StoredMessage) -> bytes:
-    return f"---\n{Format.YAML.document(plain(_fields(message)))}".encode()
+    return f"---\n{Format.YAML.document(plain(fields(message)))}".encode()
 
 
-def _fields(message: Message | StoredMessage) -> dict[str, Any]:
+def fields(message: Message | StoredMessage) -> dict[str, Any]:
     """Return the message's fields under the names that `admin messages get --json` uses."""
     due_ms = getattr(message, "deliver_at_ms", 0)  # only a search finds messages that are not due
     decoded = {x: getattr(message, x, None) for x in ("decoded", "schema_id", "decoded_key")}
