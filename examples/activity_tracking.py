@@ -27,7 +27,7 @@ async def track(consumer: Consumer, paths: dict[str, list[str]]) -> int:
         assert click.partition_key is not None
         paths[click.partition_key].append(json.loads(click.data)["page"])
         seen += 1
-        await consumer.acknowledge(click)
+        consumer.acknowledge(click)
 
 
 async def main() -> None:

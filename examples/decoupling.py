@@ -26,7 +26,7 @@ async def serve(service: str, consumer: Consumer) -> str:
     for _ in ORDERS:
         message = await consumer.receive(timeout_millis=10_000)
         total += json.loads(message.data)["price"]
-        await consumer.acknowledge(message)
+        consumer.acknowledge(message)
     return f"{service} saw {len(ORDERS)} orders worth {total}"
 
 

@@ -19,7 +19,7 @@ async def main() -> None:
         consumer = await client.subscribe("hello", "hello")
         message = await consumer.receive(timeout_millis=10_000)
         print(f"received {message.data.decode()!r} for {message.partition_key}")
-        await consumer.acknowledge(message)
+        consumer.acknowledge(message)
 
 
 if __name__ == "__main__":
