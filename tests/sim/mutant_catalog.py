@@ -1907,6 +1907,12 @@ CATALOG: tuple[Mutant, ...] = (
         workload="transactions",
     ),
     _mutant(
+        "txn_outcome_before_acknowledgements",
+        "X4: a participant stores a commit, and its next owner lacks the acknowledgements",
+        ("broker/features/transactions/participant.py", "await subscription.appended()", "pass"),
+        workload="transactions",
+    ),
+    _mutant(
         "txn_outcome_not_stored",
         "X4: a participant's next owner asks about a commit that the coordinator has forgotten",
         (

@@ -263,7 +263,8 @@ class Participant:
         for subscription, record in self._current(transaction.acknowledgements):
             subscription.pending.apply(record)
             subscriptions[subscription] = None
-        await all_done(one.flushed() for one in subscriptions)
+        for subscription in subscriptions:
+            await subscription.appended()  # the outcome follows them, and can share their sync (X4)
         latest: dict[str, dict[str, Commit]] = {}
         for offsets in pending_offsets(transaction):
             latest.setdefault(offsets.group, {}).update((x.partition, x) for x in offsets.commits)

@@ -81,12 +81,24 @@ class ProgressWriter:
         if not self._is_closed:
             await done(self.when_durable)
 
+    def write_now(self) -> bool:
+        """Append all changes so far to the state ledger, and return True, unless they must wait."""
+        is_busy = self._writing_since_s is not None
+        if is_busy or self._is_closed or self._ended_by or not self._subscription.durable:
+            return False
+        self._write()
+        return True
+
     def write_soon(self) -> None:
         """Write the changes in the next turn, or else after the current write."""
         if self._subscription.durable and not self._is_due:
             self._is_due = True
             if self._writing_since_s is None:
-                asyncio.get_running_loop().call_soon(self._write)
+                asyncio.get_running_loop().call_soon(self._write_if_due)
+
+    def _write_if_due(self) -> None:
+        if self._is_due and self._writing_since_s is None:  # `write_now` may have come first
+            self._write()
 
     def _write_later(self) -> None:
         if not (self._is_due or self._is_closed):

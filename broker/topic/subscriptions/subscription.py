@@ -824,6 +824,12 @@ class Subscription:
         self.apply_collected()
         await self._writer.flushed()
 
+    async def appended(self) -> None:
+        """Wait until all acknowledgements so far precede the state ledger's next record."""
+        self.apply_collected()
+        if not self._writer.write_now():
+            await self._writer.flushed()
+
     def dropping(self, below: int) -> None:
         """Report that the unconsumed messages before the offset `below` will be discarded.
 

@@ -7,15 +7,21 @@ from functools import partial
 
 import pytest
 
-from broker.api.requests import SYSTEM
+from broker.api.requests import SYSTEM, MessagePosition
 from broker.api.transactions import NO_PRODUCER, Status
 from broker.features.transactions.coordinator import TransactionCoordinator
 from broker.features.transactions.feature import Transactions
 from broker.features.transactions.participant import Participant
 from broker.settings import TransactionLimits
 from magnetar.errors import ConnectionFailed
-from tests.broker.features.transactions.conftest import OTHER, Transaction, read_all, reload
-from tests.broker.world import TOPIC, settle
+from tests.broker.features.transactions.conftest import (
+    OTHER,
+    Transaction,
+    publish,
+    read_all,
+    reload,
+)
+from tests.broker.world import TOPIC, Subscriber, settle
 from tests.support.idle_time import time_passes_only_when_idle
 from tests.support.waiting import eventually
 
@@ -70,6 +76,28 @@ async def test_beginning_with_participants_takes_one_sync_and_a_commit_two(node,
         assert (added, syncs) == (True, 1)
         assert await writes.syncs_of(requests.add(SYSTEM, handle, [OTHER])) == (None, 1)
         assert await writes.syncs_of(requests.end(SYSTEM, handle, Status.COMMITTED)) == (None, 2)
+
+
+@pytest.mark.parametrize("is_writing", [False, True])
+async def test_acknowledgements_share_the_sync_of_the_outcome(node, home, monkeypatch, is_writing):
+    subscriber = await Subscriber.open(node)
+    for payload in (b"a", b"b", b"c"):
+        await publish(node, payload)
+    await subscriber.receive(3)
+    first, second, _ = (MessagePosition(x.ledger_id, x.entry_id) for x in subscriber.deliveries)
+    transaction, topic = await Transaction.begin(node), await node.topic()
+    await transaction.acknowledge(second)
+    participant = topic.features.open(Transactions).open_participant()
+    with monkeypatch.context() as patch:
+        writes = HeldWrites(patch, topic)
+        if is_writing:
+            topic.subscription_named("s").acknowledge([first], None, lambda _error: None)
+            await eventually(lambda: bool(writes.held))
+        end = participant.end(transaction.handle.transaction_id, Status.COMMITTED)
+        assert await writes.syncs_of(end) == (None, 3 if is_writing else 1)
+
+    await reload(node, "crash")
+    assert (await node.topic()).subscription_named("s").backlog_messages == 2 - is_writing
 
 
 @pytest.mark.parametrize("slow", ["coordinator", "participant"])
