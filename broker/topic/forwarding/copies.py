@@ -117,8 +117,9 @@ class Copies:
 
     def keep(self, count: int) -> None:
         """Remove all but the first copies."""
-        own = self._payloads, self._checksums, self._provenance, self._properties
-        for values in (*own, *self._values.values()):
+        del self._payloads[count:], self._checksums[count:]
+        del self._provenance[count:], self._properties[count:]
+        for values in self._values.values():
             del values[count:]
 
     def encode(
