@@ -54,7 +54,11 @@ async def give_up_all(node) -> list[tuple]:
 @pytest.mark.parametrize(
     ("max_messages", "max_bytes"), [(1_000, 1 << 20), (7, 1 << 20), (1_000, 9_000), (1_000, 1_500)]
 )
-async def test_each_copy_has_its_own_values_wherever_a_batch_ends(max_messages, max_bytes):
+async def test_each_copy_has_its_own_values_wherever_a_batch_ends(
+    monkeypatch, max_messages, max_bytes
+):
+    # With so low an estimate, a batch of several entries becomes too large, and is cut.
+    monkeypatch.setattr("broker.topic.forwarding.dead_letters.LETTER_BYTES", 0)
     async with world() as made:
         node = await made.broker(
             policies=TopicPolicies(max_message_size_bytes=max_bytes),
