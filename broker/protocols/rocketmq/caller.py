@@ -82,7 +82,7 @@ async def authenticate(broker: Broker, context: Any) -> Caller:
     headers = {
         name: value for name, value in context.invocation_metadata() or () if isinstance(value, str)
     }
-    principal = Principal(context.peer())
+    principal = Principal(context.peer(), protocol=ROCKETMQ)
     if broker.access.on:
         header = authorization_of(headers.get("authorization", ""))
         if signed := signed_of(headers):
@@ -90,7 +90,7 @@ async def authenticate(broker: Broker, context: Any) -> Caller:
         else:
             certificate = b"" if header else client_certificate(context)
             principal = await broker.access.principal(context.peer(), header, certificate)
-    principal = replace(principal, protocol=ROCKETMQ)
+        principal = replace(principal, protocol=ROCKETMQ)
     await broker.permit(principal, "cluster.get", Resource())
     if len(client_id := headers.get("x-mq-client-id", "")) > MAX_NAME_CHARACTERS:
         raise Refusal(

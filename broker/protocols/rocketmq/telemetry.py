@@ -78,8 +78,9 @@ class Telemetry:
         """Return the caller of a call with the connection of its telemetry stream, if any."""
         if (stream := self._newest.get(caller.key)) is None:
             return caller
-        caller = replace(caller, connected_ms=stream.caller.connected_ms)
-        return _with_connection(caller, stream.caller.principal.connection)
+        known = stream.caller
+        principal = replace(caller.principal, connection=known.principal.connection)
+        return replace(caller, principal=principal, connected_ms=known.connected_ms)
 
     async def admit(self, caller: Caller, context: Any) -> Connection:
         """Register a stream as its client's connection. Raises TooManyConnections."""
@@ -98,7 +99,8 @@ class Telemetry:
         """Serve a stream until its client, its credentials or this broker end; then remove it."""
         caller = replace(caller, connected_ms=self._broker.clock.wall_ms())
         try:
-            await self._serve(_with_connection(caller, entry), read, write)
+            principal = replace(caller.principal, connection=entry)
+            await self._serve(replace(caller, principal=principal), read, write)
         finally:
             self._broker.connections.remove(entry)
 
@@ -146,10 +148,6 @@ class Telemetry:
                 policy = (await self._broker.resolver.resolve(topic)).rocketmq_group_order
                 return order_of(policy, group.name[:MAX_NAME_CHARACTERS]) is Order.FIFO
         return False
-
-
-def _with_connection(caller: Caller, connection: Connection | None) -> Caller:
-    return replace(caller, principal=replace(caller.principal, connection=connection))
 
 
 async def _write_all(stream: Stream, write: Write) -> None:

@@ -32,10 +32,9 @@ from magnetar.errors import (
     TopicNotFound,
 )
 from magnetar.links.connection import Connections
-from magnetar.message_id import MessageId
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.receiving.pull import PullConsumer
-from magnetar.receiving.pull_log import PullLog, Settlement, Subscribed
+from magnetar.receiving.pull_log import PullLog, Settled, Settlement, Subscribed
 from magnetar.topic import TopicName
 
 
@@ -116,7 +115,7 @@ class Consumers:
         topic: TopicName,
         subscription: str,
         ack_ids: Sequence[str],
-        settlement_of: Callable[[list[MessageId]], Settlement],
+        settlement_of: Callable[[Settled], Settlement],
     ) -> None:
         """Send a settlement for each partition and lease. If an id is invalid, send none."""
         check_count("ack ids", len(ack_ids))
@@ -126,9 +125,9 @@ class Consumers:
                 topic.base if partition < 0 else topic.base.with_partition(partition),
                 subscription,
                 holder,
-                settlement_of(message_ids),
+                settlement_of(positions),
             )
-            for (partition, holder), message_ids in groups.items()
+            for (partition, holder), positions in groups.items()
         ]
         await (settling[0] if len(settling) == 1 else all_done(settling))
 

@@ -36,8 +36,7 @@ from magnetar.dead_letter import short_reason
 from magnetar.errors import ConnectionFailed, InvalidArgument, NotOwner, OperationTimeout
 from magnetar.links.connection import Connections
 from magnetar.links.own_broker import OwnBroker
-from magnetar.message_id import MessageId
-from magnetar.receiving.pull_log import Settlement
+from magnetar.receiving.pull_log import Settled, Settlement
 from magnetar.topic import TopicName
 from metadata.brokers import ROCKETMQ
 
@@ -318,7 +317,7 @@ class GatewayRequest:
         check_range("the lease in milliseconds", lease_ms, 0, max_ms)
 
     async def _settle(
-        self, ack_ids: Sequence[str], settlement_of: Callable[[list[MessageId]], Settlement]
+        self, ack_ids: Sequence[str], settlement_of: Callable[[Settled], Settlement]
     ) -> None:
         assert self._operation == CONSUME
         with acting_as(self._principal):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import groupby, repeat
+from itertools import accumulate, chain, groupby, repeat, takewhile
 from operator import attrgetter
 from typing import Any, Final
 
@@ -14,6 +14,7 @@ from magnetar.message_id import MessageId
 
 MESSAGE_OVERHEAD_BYTES: Final = 128
 """About the size of a received message's ids and times."""
+_TEXTS: Final = attrgetter("ack_id", "key", "ordering_key", "tag", "schedule_key")
 _COLUMNS: Final = {column.flag: column for column in COLUMNS}
 
 
@@ -26,22 +27,22 @@ def first_that_fit(
     """
     kept: list[ReceivedMessage] = []
     for entry, of_entry in groupby(messages, attrgetter("entry")):
-        ack_ids = ack_ids_of(entry)
-        overhead_bytes = MESSAGE_OVERHEAD_BYTES + len(ack_ids[0])
-        for one in _converted(entry, list(of_entry), ack_ids):
-            max_bytes -= overhead_bytes + len(one.payload) + _text_bytes(one)
-            if kept and max_bytes < 0:
-                return kept
-            kept.append(one)
+        converted = list(_converted(entry, list(of_entry), ack_ids_of(entry)))
+        if (size_bytes := _size_bytes(converted)) > max_bytes:
+            sizes = accumulate(_size_bytes([one]) for one in converted)
+            count = sum(1 for _ in takewhile(max_bytes.__ge__, sizes))
+            return (kept + converted[:count]) or converted[:1]
+        max_bytes -= size_bytes
+        kept += converted
     return kept
 
 
-def _text_bytes(message: ReceivedMessage) -> int:
-    text = f"{message.key or ''}{message.ordering_key or ''}{message.tag or ''}"
-    if message.properties or message.schedule_key:
-        properties = message.properties
-        text = "".join((text, message.schedule_key or "", *properties, *properties.values()))
-    return len(text.encode())
+def _size_bytes(messages: Sequence[ReceivedMessage]) -> int:
+    properties = [one.properties for one in messages if one.properties]
+    texts = chain(*map(_TEXTS, messages), *properties, *(one.values() for one in properties))
+    text_bytes = len("".join(filter(None, texts)).encode())
+    payload_bytes = sum(map(len, map(attrgetter("payload"), messages)))
+    return len(messages) * MESSAGE_OVERHEAD_BYTES + text_bytes + payload_bytes
 
 
 def _converted(
@@ -74,4 +75,4 @@ def _converted(
         stored(Flag.PRIORITIES),
         map(entry.first_offset.__add__, indexes),
     )
-    return map(ReceivedMessage._make, fields)
+    return map(tuple.__new__, repeat(ReceivedMessage), fields)

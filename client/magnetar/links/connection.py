@@ -513,16 +513,15 @@ class Connections:
         return own if own is not None and address in own.addresses and not self._closed else None
 
     async def call_own_broker(
-        self, own: OwnBroker, owner: Owner, method: str, request: Open, timeout_s: float
+        self, own: OwnBroker, owner: Owner, method: str, request: Open
     ) -> bytes:
-        """Like `call_owner`, for an owner in this process."""
+        """Like `call_owner`, for an owner in this process.
+
+        No request or reply can be lost, so only the caller's overall timeout applies.
+        """
         _check_size(frame := request(not owner.may_multiplex))
         header = await header_of(self.settings.authentication)
-        try:
-            async with asyncio.timeout(timeout_s):
-                return await own.call(method, frame, (("authorization", header),))
-        except TimeoutError as error:
-            raise self._timeout_error(owner.address) from error
+        return await own.call(method, frame, (("authorization", header),))
 
     async def call_owner(
         self,

@@ -79,7 +79,7 @@ class OwnerCalls:
     async def _call_once(self, owner: Owner, method: str, request: Open, timeout_s: float) -> bytes:
         connections, cluster = self.connections, self._cluster
         if (own := connections.own_broker_at(owner.address)) is not None:
-            return await connections.call_own_broker(own, owner, method, request, timeout_s)
+            return await connections.call_own_broker(own, owner, method, request)
         try:
             async with asyncio.timeout(connections.settings.attempt_timeout_s):
                 channel = await connections.reach(owner.address)

@@ -47,19 +47,23 @@ calls.
 """
 
 
+Settled = list[MessageId | pb.Position]
+"""Ids of messages, or positions that each select several messages of an entry."""
+
+
 @dataclass(slots=True)
 class Settlement:
     """The acknowledgements, failures and lease renewals to send in one Settle call."""
 
-    acknowledge: list[MessageId] = field(default_factory=list)
+    acknowledge: Settled = field(default_factory=list)
     cumulative: MessageId | None = None
-    negative: dict[int, list[MessageId]] = field(default_factory=dict)
+    negative: dict[int, Settled] = field(default_factory=dict)
     """The messages to negatively acknowledge, grouped by redelivery delay in milliseconds."""
     reason: str = ""
     is_final: bool = False
     """Whether the messages in `negative` are dead-lettered without further deliveries."""
-    unused: list[MessageId] = field(default_factory=list)
-    extend: list[MessageId] = field(default_factory=list)
+    unused: Settled = field(default_factory=list)
+    extend: Settled = field(default_factory=list)
     lease_ms: int = 0
     lease_id: int = 0
     close: bool = False
@@ -97,6 +101,7 @@ class PullLog:
         self._connections = connections
         self._topic = topic
         self._options = options
+        self._type = options.open_request().type
         self._lease_ms = lease_ms
         self._calls = OwnerCalls(connections, topic.full)
         self._writers = writer_schemas(connections, topic, options.schema)
@@ -291,13 +296,17 @@ class PullLog:
         """
         cluster = self._connections.sites.cluster_of(self._topic.full)
 
-        def positions(message_ids: list[MessageId]) -> list[pb.Position]:
-            return positions_of(one for one in message_ids if cluster_of(one) == cluster)
+        def positions(settled: Settled) -> list[pb.Position]:
+            if not settled:
+                return []
+            ids = [one for one in settled if isinstance(one, MessageId)]
+            given = [one for one in settled if not isinstance(one, MessageId)]
+            return given + positions_of(one for one in ids if cluster_of(one) == cluster)
 
         request = pb.SettleRequest(
             topic=self._topic.full,
             subscription=self._options.subscription_name,
-            type=self._options.open_request().type,
+            type=self._type,
             consumer_name=self._options.consumer_name,
             individual=positions(settlement.acknowledge),
             extend=positions(settlement.extend),
@@ -329,7 +338,7 @@ class PullLog:
 
     async def _redeliver(self, group: Group) -> None:
         """The broker adds the messages before a cumulative acknowledgement."""
-        failed = [*group.individual, *filter(None, [group.cumulative])]
+        failed: Settled = [*group.individual, *filter(None, [group.cumulative])]
         with suppress(MagnetarError):
             await self.settle(Settlement(negative={0: failed}, reason=ABORTED_REASON))
 
