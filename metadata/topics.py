@@ -7,6 +7,7 @@ import logging
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from itertools import chain
 from typing import Any, Final
 
@@ -47,6 +48,7 @@ BUCKETS_AT_ONCE: Final = 16
 """The number of hash buckets (folders of topic nodes) that are listed at the same time."""
 
 TOPICS_AT_ONCE: Final = 64
+SMALL_RECORD_BYTES: Final = 4 << 10
 
 NOTHING_COVERED = (-1, -1)
 
@@ -257,6 +259,15 @@ def decode_topic(value: bytes) -> TopicRecord:
     Raises InvalidFrame if it is malformed, NotSupported if its format is newer, and InvalidArgument
     if the topic is partitioned.
     """
+    return _decode_small_topic(value) if len(value) <= SMALL_RECORD_BYTES else _decode_topic(value)
+
+
+@lru_cache(64)  # creating, loading and deleting a topic each read its record repeatedly
+def _decode_small_topic(value: bytes) -> TopicRecord:
+    return _decode_topic(value)
+
+
+def _decode_topic(value: bytes) -> TopicRecord:
     reader = RecordReader("topic", value, OFFLOAD_FORMAT_VERSION)
     if reader.take("partitions") is not None:
         name = reader.text("name")
