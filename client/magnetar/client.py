@@ -318,7 +318,7 @@ class Client(Handling, Closable):
         if prefixed := prefixed_in(schema):
             await prefixed.register(self._connections, name, only_check=True)
         registration = partial(prefixed.register, self._connections, name) if prefixed else None
-        layout = await self._connections.layout(name)
+        layout = await self._connections.layout(name, opens=True)
         if not layout.partitions:
             single: Producer[Any] = make(name, InterceptedProducer if chain else Producer)
             return await self._open(configured(single, chain, schema), registration)

@@ -9,6 +9,7 @@ import pytest
 
 from bookie.server import _ServerLink
 from ledger.quorum import Quorums
+from magnetar.links.lookup_calls import LookupCalls
 from magnetar.links.stream import Stream
 from magnetar.receiving.collecting import AcknowledgementGrouper
 from magnetar.wire import broker_pb2 as pb
@@ -45,6 +46,7 @@ async def counted(tmp_path, monkeypatch):
         return is_broker and path.startswith(("/topics", "/ledgers", "/policies"))
 
     count(Stream, "write", "client frames", lambda _, frame: frame and not is_only_receipts(frame))
+    count(LookupCalls, "look_up", "lookups", lambda *_: True)
     count(_ServerLink, "on_frame", "bookie frames", lambda link, _: link._ready)
     count(EmbeddedSession, "get", "metadata reads", by_broker)
     count(EmbeddedSession, "put", "metadata writes", by_broker)
@@ -83,6 +85,16 @@ async def test_the_first_subscription_of_a_new_topic_uses_the_id_that_the_load_r
         await client.subscribe("orders", "s")
 
         assert counts["id counter writes"] == 1
+
+
+async def test_a_producer_and_a_consumer_each_need_one_lookup(counted, monkeypatch):
+    cluster, counts = counted
+    monkeypatch.setattr("magnetar.links.connection.OPENS_WITHIN_S", 3_600)
+    async with client_of(cluster) as client:
+        await client.create_producer("orders")
+        await client.subscribe("orders", "s")
+
+        assert counts["lookups"] == 2
 
 
 async def test_a_takeover(counted):

@@ -20,7 +20,7 @@ from threading import local
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from cachetools import FIFOCache
+from cachetools import FIFOCache, TTLCache
 
 from magnetar import request_id
 from magnetar.authentication import Authentication
@@ -87,6 +87,8 @@ MIN_LOOKUP_TIMEOUT_S = 2.0
 """The minimum timeout of a lookup. The broker may have to take over the topic first."""
 MAX_LOAD_WAIT_S = 30.0
 """The timeout for opening a stream at a broker that has said that it is loading the topic."""
+OPENS_WITHIN_S = 1.0
+"""How long a lookup of a topic's partitions also tells the stream that follows it where to go."""
 LOOKUP_TOPICS = SERVICE + "LookupTopics"
 PRODUCE = SERVICE + "Produce"
 CONSUME = SERVICE + "Consume"
@@ -251,6 +253,10 @@ class Connections:
         self._replaced_s = dict.fromkeys(url.all_addresses, -math.inf)
         self._relayed_owners = RelayedOwners(clock)
         self._met_through_proxy = FIFOCache[str, None](MAX_REMEMBERED)
+        self._about_to_open = TTLCache[tuple[str, int], tuple[str, pb.LookupReply]](
+            MAX_REMEMBERED, OPENS_WITHIN_S, clock.monotonic_s
+        )
+        """The last lookup, by topic and cluster. Each is used only once."""
         self._lookups = SoftLimit(CONCURRENT_LOOKUPS, SLOW_LOOKUP_S)
         self._lookup_calls = LookupCalls(
             clock,
@@ -569,14 +575,16 @@ class Connections:
 
     async def count_partitions(self, name: TopicName, *, must_exist: bool = False) -> int:
         """Like `partitions_of`, with the operation timeout, and no lookup if the name says 0."""
-        return (await self.layout(name, must_exist=must_exist)).readable_partitions
+        return (await self.layout(name, must_exist=must_exist, opens=True)).readable_partitions
 
-    async def layout(self, name: TopicName, *, must_exist: bool = False) -> TopicLayout:
+    async def layout(
+        self, name: TopicName, *, must_exist: bool = False, opens: bool = False
+    ) -> TopicLayout:
         """Like `count_partitions`, but also return the partitions that producers use."""
         if name.partition >= 0 or not name.persistent:
             return TopicLayout()
         deadline_s = self.clock.monotonic_s() + self.settings.operation_timeout_s
-        return await self.layout_of(name.full, deadline_s, must_exist=must_exist)
+        return await self.layout_of(name.full, deadline_s, must_exist=must_exist, opens=opens)
 
     async def partitions_of(
         self, topic: str, deadline_s: float, *, must_exist: bool = False
@@ -585,16 +593,18 @@ class Connections:
         return (await self.layout_of(topic, deadline_s, must_exist=must_exist)).readable_partitions
 
     async def layout_of(
-        self, topic: str, deadline_s: float, *, must_exist: bool = False
+        self, topic: str, deadline_s: float, *, must_exist: bool = False, opens: bool = False
     ) -> TopicLayout:
         """Look up the topic's partitions.
 
-        A missing topic is created unless `must_exist` is set. Raises the same errors as
-        `open_stream`.
+        A missing topic is created unless `must_exist` is set. With `opens`, the stream that the
+        caller opens next needs no lookup of its own. Raises the same errors as `open_stream`.
         """
-        reply = await self.with_valid_credentials(
+        via, reply = await self.with_valid_credentials(
             partial(self._look_up_with_retries, topic, deadline_s, must_exist), deadline_s
         )
+        if opens and not reply.partitions:
+            self._about_to_open[topic, self.sites.cluster_of(topic)] = via, reply
         layout = reply.layout
         return TopicLayout(
             layout.partitions or reply.partitions, reply.partitions, layout.epoch, layout.changing
@@ -602,12 +612,12 @@ class Connections:
 
     async def _look_up_with_retries(
         self, topic: str, deadline_s: float, must_exist: bool
-    ) -> pb.LookupReply:
+    ) -> tuple[str, pb.LookupReply]:
         attempts = self._attempts(deadline_s)
         while True:
             try:
                 async with self._lookup_timeout(attempts):
-                    return (await self._look_up(topic, "", must_exist))[1]
+                    return await self._look_up(topic, "", must_exist)
             except TimeoutError:
                 failure: MagnetarError = self._timeout_error()
             except RETRYABLE as error:
@@ -737,7 +747,10 @@ class Connections:
         """
         if not unreachable and self.clock.monotonic_s() < self._refused_until_s:
             unreachable = self._refused_address
-        via, reply = await self._look_up(topic, unreachable, must_exist)
+        known = self._about_to_open.pop((topic, self.sites.cluster_of(topic)), None)
+        if known is None or unreachable or must_exist:
+            known = await self._look_up(topic, unreachable, must_exist)
+        via, reply = known
         if self._is_unlisted(reply.owner_address):
             reply.relay = True
         if not reply.here and not reply.relay and reply.owner_address in self._relayed_owners:

@@ -77,7 +77,10 @@ async def test_the_lookups_start_the_loads_and_do_not_wait_for_them(server):
 
 
 @pytest.mark.extended
-async def test_a_load_that_outlasts_an_attempt_causes_no_further_lookups(server, calls):
+async def test_a_load_that_outlasts_an_attempt_causes_no_further_lookups(
+    server, calls, monkeypatch
+):
+    monkeypatch.setattr("magnetar.links.connection.OPENS_WITHIN_S", 3_600)
     registry = server.node.broker.registry
     load = registry._load
 
@@ -89,7 +92,7 @@ async def test_a_load_that_outlasts_an_attempt_causes_no_further_lookups(server,
     async with Client(server.url, connection_timeout_ms=2_000) as client:
         await asyncio.gather(*map(client.create_producer, TOPICS))
 
-    assert calls == {"lookup_topics": 2}  # for the partitions, and for the owners
+    assert calls == {"lookup_topics": 1}
 
 
 def hold_lookups(server) -> asyncio.Event:
