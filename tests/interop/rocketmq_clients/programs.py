@@ -15,11 +15,11 @@ from typing import Final, Self
 
 from bench.peers.servers import run_tool
 from bench.peers.servers.java import download
-from server.local.commands import ROOT
 from tests.interop.network import is_isolated
 
 HERE: Final = Path(__file__).parent
-PYTHON_PACKAGES: Final = ROOT / "build" / "interop" / "rocketmq" / "python"
+PYTHON_PACKAGES: Final = HERE.parents[2] / "build" / "interop" / "rocketmq" / "python"
+"""In this tree, also if a benchmark has imported the servers of an earlier release."""
 JAVA: Final = ("java", "-XX:TieredStopAtLevel=1")
 WAIT_S: Final = 60
 
