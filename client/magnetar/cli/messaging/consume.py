@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -29,6 +29,9 @@ from magnetar.errors import EndOfTopic, MagnetarError, OperationTimeout
 if TYPE_CHECKING:
     from magnetar import ConsumerType
     from magnetar.sync import Consumer
+
+ACKNOWLEDGED_TOGETHER: Final = 5_000
+"""The most messages that are printed between two waits for their acknowledgements."""
 
 
 @with_json_switch
@@ -109,7 +112,7 @@ def _all_have_messages(consumer: Consumer) -> bool:
 
 def _print(consumer: Consumer, count: int, wait_ms: int, printer: Printer) -> None:
     printed = 0
-    while limit := messages_wanted(count, printed):
+    while limit := messages_wanted(count, printed, ACKNOWLEDGED_TOGETHER):
         try:
             messages = printer.wait(partial(consumer.receive_many, limit), wait_ms or None)
         except EndOfTopic:

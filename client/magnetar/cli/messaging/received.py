@@ -128,12 +128,12 @@ class Printer:
         return []
 
 
-def messages_wanted(count: int, printed: int) -> int:
+def messages_wanted(count: int, printed: int, most: int = MESSAGES_PER_CALL) -> int:
     """Return how many messages to request next, or 0 if enough were printed.
 
     `count` is the total number of messages to print, and 0 means no limit.
     """
-    return min(MESSAGES_PER_CALL, count - printed) if count else MESSAGES_PER_CALL
+    return min(most, count - printed) if count else most
 
 
 def _content(message: Message | StoredMessage) -> bytes:
