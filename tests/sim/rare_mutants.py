@@ -41,6 +41,8 @@ TESTS = {
     "::test_a_client_waits_for_both_writes[coordinator]",
     "txn_joined_before_begun": "tests/broker/features/transactions/test_writes.py"
     "::test_a_transactional_id_opens_nothing_until_its_beginning_is_durable",
+    "txn_outcome_before_acknowledgements": "tests/broker/features/transactions/test_writes.py"
+    "::test_acknowledgements_share_the_sync_of_the_outcome[True]",
     "unindexed_group_seen_as_its_first_entry": "tests/bookie/test_late_index.py"
     "::test_R24_reads_fences_and_conflict_checks_see_unindexed_entries",
     "rollout_discards_other_filter": "tests/broker/topic/subscriptions/test_filter_rollout.py"
