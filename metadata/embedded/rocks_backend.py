@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +22,7 @@ from rocksdict import WriteBatch
 
 from magnetar.errors import CorruptRecord, NotSupported
 from magnetar.runtime.disk import DiskFull, OutOfResources
+from magnetar.runtime.file_sync import needs_drive_flush
 from metadata.embedded.store import Batch, StoredState
 from metadata.rocks import CONFIRMED, RocksFolder
 from metadata.tree import Node
@@ -49,6 +50,7 @@ class RocksBackend:
                 f" folder and make {directory / CONFIRMED} an empty file, which gives up all"
                 " changes after the damage"
             ) from error
+        self._thread = ThreadPoolExecutor(1, "metadata-disk")
 
     def load(self) -> StoredState:
         """Read the whole stored state.
@@ -72,8 +74,8 @@ class RocksBackend:
     async def write(self, batch: Batch) -> None:
         # RocksDB's binding holds the GIL while it syncs, so a thread would not free the loop.
         # Only macOS flushes the drive's cache afterwards, which releases the GIL and takes longer.
-        if sys.platform == "darwin":
-            await asyncio.to_thread(self._write, batch)
+        if needs_drive_flush():
+            await asyncio.get_running_loop().run_in_executor(self._thread, self._write, batch)
         else:
             self._write(batch)
 
@@ -103,7 +105,11 @@ class RocksBackend:
             self._files.write_durably(writes)
 
     async def close(self) -> None:
-        await asyncio.to_thread(self._files.close)
+        loop = asyncio.get_running_loop()
+        try:
+            await loop.run_in_executor(self._thread, self._files.close)
+        finally:
+            self._thread.shutdown()
 
 
 def _load_one(state: StoredState, key: bytes, value: bytes) -> None:

@@ -45,9 +45,14 @@ def sync_folder(path: Path) -> None:
         os.close(descriptor)
 
 
+def needs_drive_flush() -> bool:
+    """Return whether `flush_drive_cache` has anything to do."""
+    return _full_sync_command() is not None
+
+
 def flush_drive_cache(folder: Path) -> None:
     """Flush the drive's cache on macOS, after a library has used plain `fsync` in the folder."""
-    if _full_sync_command() is not None:
+    if needs_drive_flush():
         sync_folder(folder)
 
 
