@@ -12,6 +12,7 @@ from broker.api.connection import Connection, TenantUse
 from broker.api.hash_ranges import HashRanges
 from broker.selector import MessageFilter
 from magnetar.admin.connection_values import ClientInfo
+from magnetar.entry import EntryView
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
@@ -480,6 +481,18 @@ class Delivery(NamedTuple):
     """
     last_chance: bool = False
     """True if the messages in `suspects` reach the `max_deliveries` limit with this delivery."""
+
+
+class Part(Delivery):
+    """Some messages of a decoded entry, for a consumer with `takes_parts`.
+
+    `indexes` replaces `skip` and `picked`.
+    """
+
+    view: EntryView
+    indexes: list[int]
+    size_bytes: int
+    """The messages' share of the entry's size."""
 
 
 @dataclass(frozen=True, slots=True)

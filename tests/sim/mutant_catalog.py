@@ -672,8 +672,8 @@ CATALOG: tuple[Mutant, ...] = (
         "M25: a follower gets the newest entries although it lacks earlier ones",
         (
             "broker/topic/dispatch/dispatcher.py",
-            "if not (self._is_scheduled or self.is_paused or self._can_proceed()):",
-            "if not (self._is_scheduled or self.is_paused):",
+            "if not (self._scheduled or self.is_paused or self._can_proceed()):",
+            "if not (self._scheduled or self.is_paused):",
         ),
         (
             "broker/topic/log/log_reader.py",
@@ -2039,6 +2039,17 @@ CATALOG: tuple[Mutant, ...] = (
             "broker/topic/topic_state.py",
             "self._log.priorities.stored(position.ledger_id, position.entry_id, batch, header)",
             "pass",
+        ),
+        workload="queues",
+    ),
+    _mutant(
+        "queues_acknowledgement_confirmed_early",
+        "Q9: the owner responds to an acknowledgement before it is durable",
+        (
+            "broker/features/queues/queue_session.py",
+            "            self._acknowledge(positions, request.id)\n",
+            "            self._acknowledge(positions)\n"
+            "            self._session.respond(pb.Response(id=request.id))\n",
         ),
         workload="queues",
     ),

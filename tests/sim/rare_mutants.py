@@ -27,6 +27,8 @@ TESTS = {
     "::test_a_topic_loads_and_serves_new_messages_while_the_store_is_down",
     "offload_freed_without_second_check": "tests/broker/topic/retention/test_offloader.py"
     "::test_an_object_that_is_damaged_or_deleted_during_the_lag_is_uploaded_again",
+    "queues_acknowledgement_confirmed_early": "tests/broker/protocols/amqp"
+    "/test_waiting_acknowledgements.py::test_the_next_owner_gets_them[at the owner-abandon]",
     "replaced_acks_kept": "tests/ledger/test_ack_tracker.py"
     "::test_responses_of_a_replaced_bookie_are_dropped_above_the_lac",
     "schedule_key_delivered": "tests/broker/topic/schedule/test_keys.py"

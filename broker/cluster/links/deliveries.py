@@ -1,4 +1,4 @@
-"""The entries that an owner sends to a consumer. Only a link to another broker encodes them."""
+"""The entries that an owner sends to a consumer."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from dataclasses import dataclass
 
 from broker.api.requests import Delivery
 from broker.cluster.links.link_pb2 import Response
+from broker.cluster.links.unencoded import Unencoded
 
 
 @dataclass(slots=True)
-class Deliveries:
+class Deliveries(Unencoded):
     """The next entries for one consumer of a link."""
 
     consumer: int
@@ -20,21 +21,20 @@ class Deliveries:
     size_bytes: int
     """The size that the consumer's credit reports as received."""
 
-
-def encode_deliveries(deliveries: Deliveries) -> Response:
-    response = Response(consumer=deliveries.consumer)
-    for one, is_redelivered in zip(deliveries.entries, deliveries.redelivered, strict=True):
-        response.deliveries.add(
-            ledger_id=one.ledger_id,
-            entry_id=one.entry_id,
-            entry=one.entry,
-            skip=one.skip,
-            picked=one.picked,
-            epoch=one.epoch,
-            redelivered=is_redelivered,
-            delivery_count=one.redelivery_count,
-        )
-    return response
+    def encode(self) -> Response:
+        response = Response(consumer=self.consumer)
+        for one, is_redelivered in zip(self.entries, self.redelivered, strict=True):
+            response.deliveries.add(
+                ledger_id=one.ledger_id,
+                entry_id=one.entry_id,
+                entry=one.entry,
+                skip=one.skip,
+                picked=one.picked,
+                epoch=one.epoch,
+                redelivered=is_redelivered,
+                delivery_count=one.redelivery_count,
+            )
+        return response
 
 
 def decode_deliveries(response: Response) -> Deliveries:

@@ -10,9 +10,10 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-from broker.cluster.links.deliveries import Deliveries, decode_deliveries
+from broker.cluster.links.deliveries import decode_deliveries
 from broker.cluster.links.link_pb2 import Empty, Open, Request, Response
-from broker.cluster.links.session import OpenLink, Stream
+from broker.cluster.links.session import LinkSession, OpenLink, Stream
+from broker.cluster.links.unencoded import Unencoded
 from broker.settings import ExchangeLimits
 from magnetar.errors import (
     AlreadyClosed,
@@ -92,8 +93,8 @@ class Link(ABC):
     def received(self, response: Response) -> None:  # noqa: B027
         """Handle a response that has neither a request nor deliveries."""
 
-    def delivered(self, deliveries: Deliveries) -> None:  # noqa: B027
-        """Handle the entries for one of the link's consumers."""
+    def delivered(self, response: Unencoded) -> None:  # noqa: B027
+        """Handle deliveries, or anything else that an owner in this process has not encoded."""
 
     def broken(self, error: MagnetarError) -> None:  # noqa: B027
         """Handle the end of a stream that an owner had accepted."""
@@ -119,6 +120,10 @@ class Link(ABC):
         """Send a request once, without waiting for a response. Drop it if the link is not open."""
         if self.is_open and self._stream is not None:
             self._stream.send(request)
+
+    def offer(self, request: object) -> bool:
+        """Let an owner in this process handle an unencoded request now, or return False."""
+        return isinstance(self._stream, LinkSession) and self._stream.offer(request)
 
     def request(self, request: Request, on_response: OnResponse) -> int:
         """Send a request now or when the link is open, and return its id."""
@@ -212,11 +217,11 @@ class Link(ABC):
             if not broken.done():
                 broken.set_result(error)
 
-        def on_response(response: Response | Deliveries) -> None:
+        def on_response(response: Response | Unencoded) -> None:
             if broken.done() or self.error is not None:
                 return
             self._missed_pings = 0
-            if isinstance(response, Deliveries):
+            if not isinstance(response, Response):
                 self.delivered(response)
                 return
             error = to_exception(Error.FromString(response.error)) if response.error else None

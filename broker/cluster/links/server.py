@@ -8,9 +8,9 @@ from contextlib import suppress
 from functools import partial
 
 from broker.cluster.catalog.topic_lifecycle import TopicLifecycle
-from broker.cluster.links.deliveries import Deliveries, encode_deliveries
 from broker.cluster.links.link_pb2 import Open, Response
 from broker.cluster.links.session import Acceptor, Handler, LinkSession, Respond
+from broker.cluster.links.unencoded import Unencoded
 from broker.cluster.topic_locator import TopicLocator
 from magnetar.errors import (
     ConnectionFailed,
@@ -66,8 +66,8 @@ class LinkServer:
     def accept(self, send: Callable[[Response], None]) -> LinkSession:
         """Start the owner's end of another broker's stream, whose first request is an `Open`."""
 
-        def respond(response: Response | Deliveries) -> None:
-            send(encode_deliveries(response) if isinstance(response, Deliveries) else response)
+        def respond(response: Response | Unencoded) -> None:
+            send(response if isinstance(response, Response) else response.encode())
 
         return LinkSession(respond, self._open)
 
@@ -75,10 +75,10 @@ class LinkServer:
         """Accept a link of this broker. Responses arrive in a later turn of the event loop."""
         loop = asyncio.get_running_loop()
 
-        def respond_soon(response: Response | Deliveries) -> None:
+        def respond_soon(response: Response | Unencoded) -> None:
             loop.call_soon(respond, response)
 
-        return LinkSession(respond_soon, self._open)
+        return LinkSession(respond_soon, self._open, is_own=True)
 
     async def _open(self, request: Open, session: LinkSession) -> Handler:
         self.locator.membership.check_serving()

@@ -6,17 +6,17 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import NoReturn, Protocol
+from typing import Any, NoReturn, Protocol
 
 from broker.api.requests import OnEnded
-from broker.cluster.links.deliveries import Deliveries
 from broker.cluster.links.link_pb2 import Open, Request, Response
+from broker.cluster.links.unencoded import Unencoded
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.wire.errors import to_error
 from serverlib.runtime.cycles import free_when_unused
 
-Respond = Callable[[Response | Deliveries], None]
+Respond = Callable[[Response | Unencoded], None]
 Later = Coroutine[object, object, Response]
 
 _log = logging.getLogger(__name__)
@@ -62,15 +62,20 @@ class LinkSession:
     Credit and the other broker's limits bound its queue of requests.
     """
 
-    def __init__(self, respond: Respond, open_handler: Acceptor) -> None:
+    def __init__(self, respond: Respond, open_handler: Acceptor, *, is_own: bool = False) -> None:
+        self.is_own = is_own
+        """Whether both ends are in this process."""
         self._respond = respond
         self._open_handler = open_handler
         self._handler: Handler | None = None
         self._requests: deque[Request] = deque()
         self._arrived = Waiters()
         self._tasks: dict[asyncio.Task[Response], int] = {}
+        self._is_handling = False
         self.closed = False
         self.on_release: Callable[[], None] = lambda: None
+        self.handle_at_once: Callable[[Any], bool] = lambda _request: False
+        """Gets what `offer` accepts, and returns False if handling that would have to wait."""
         self._spawn(self._serve())
 
     def send(self, request: Request) -> None:
@@ -79,11 +84,21 @@ class LinkSession:
             self.respond(Response())
         elif request.HasField("release"):  # at once, because the other broker closes next
             self.on_release()
-        else:
+        elif not self.offer(request):
             self._requests.append(request)
             self._arrived.wake()
 
-    def respond(self, response: Response | Deliveries) -> None:
+    def offer(self, request: object) -> bool:
+        """Handle a request now, or return False. One from this process need not be encoded."""
+        if self._is_handling or self._requests or self.closed:
+            return False
+        try:
+            return self.handle_at_once(request)
+        except Exception as error:
+            self._fail(error)
+            return True
+
+    def respond(self, response: Response | Unencoded) -> None:
         """Send a response, unless the session is closed."""
         if not self.closed:
             self._respond(response)
@@ -109,6 +124,10 @@ class LinkSession:
         self._tasks[task] = request_id
         task.add_done_callback(self._finished)
 
+    def _fail(self, error: BaseException) -> None:
+        _log.error("a request of a link failed", exc_info=error)
+        self.end(ConnectionFailed("a request failed at the topic's owner; see its log"))
+
     def _finished(self, task: asyncio.Task[Response]) -> None:
         request_id = self._tasks.pop(task)
         if task.cancelled():
@@ -117,8 +136,7 @@ class LinkSession:
             task.result().id = request_id
             self.respond(task.result())
         elif not isinstance(error, MagnetarError):
-            _log.error("a request of a link failed", exc_info=error)
-            self.end(ConnectionFailed("a request failed at the topic's owner; see its log"))
+            self._fail(error)
         elif request_id:
             self.respond(failure(error, request_id))
         else:
@@ -127,7 +145,9 @@ class LinkSession:
     async def _serve(self) -> NoReturn:
         while True:
             while not self._requests:
+                self._is_handling = False
                 await self._arrived.wait()
+            self._is_handling = True
             request = self._requests.popleft()
             if self._handler is None:
                 self._handler = await self._open_handler(request.open, self)

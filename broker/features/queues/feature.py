@@ -155,7 +155,7 @@ class Queues(TopicFeature):
                 consumer.end(error)
             self._store.apply(record := QueueSet(None))
             self._topic.write_state(record, lambda _error: None)
-            self._delete_acknowledged(subscription.durable_floor)
+            self._delete_acknowledged(subscription.cursor.floor)
 
     def _delete_acknowledged(self, floor: int) -> None:
         """Keep a queue that is declared again from getting what this one has acknowledged.

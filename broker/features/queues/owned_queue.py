@@ -150,7 +150,8 @@ class OwnedQueue:
         return self._queue.rules
 
     def _current_overrides(self) -> QueueOverrides:
-        self._adopt(self._owners.current_policies(self.namespace))
+        if (policies := self._owners.current_policies(self.namespace)) is not self._policies:
+            self._adopt(policies)
         return self._overrides
 
     def _adopt(self, policies: Policies | None) -> None:
@@ -181,6 +182,12 @@ class OwnedQueue:
     def _ttl_ms_at(self, ordinal: int) -> tuple[int, int]:
         ttl_ms = 0 if self._policies is None else self._applied_ttl_ms(self._ttls.at(ordinal))
         return ttl_ms, self._ttls.next_change(ordinal)
+
+    @property
+    def has_applied_rules(self) -> bool:
+        """Whether `apply_new_rules` has nothing to do."""
+        rules = self.rules
+        return self._policies is not None and rules == self._applied and not self._was_paused
 
     async def apply_new_rules(self) -> None:
         """Wait for a lease. If the rules have changed, apply them to the waiting messages."""

@@ -8,7 +8,7 @@ from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Final
 
-from broker.api.requests import Delivery, MessagePosition, OpenConsumer, SubscriptionKind
+from broker.api.requests import Delivery, MessagePosition, OpenConsumer, Part, SubscriptionKind
 from broker.cluster.links import link_pb2 as pb
 from broker.cluster.links.deliveries import Deliveries
 from broker.cluster.links.session import Later, LinkSession
@@ -69,6 +69,7 @@ class QueueSession:
         self._getting = asyncio.Lock()
         self._acknowledging = PendingFutures()
         queue.sessions[session] = None
+        session.handle_at_once = self._handle_at_once
 
     def close(self) -> None:
         """Close the link's producer and consumers. Unacknowledged messages return to the queue."""
@@ -105,6 +106,8 @@ class QueueSession:
                 return self._cancel(request.cancel)
             case "leave":
                 return self._cancel(request.leave, is_leaving=True)
+            case "settle" if self._acknowledge_only(request):
+                return None
             case "settle":
                 await self._settle(request.settle)
                 return self._flushed()
@@ -119,6 +122,18 @@ class QueueSession:
                 await self._destroy()
                 return pb.Response()
         raise NotSupported("the queue's owner runs an older release; upgrade it")
+
+    def _handle_at_once(self, request: pb.Request) -> bool:
+        """Handle what a consumer sends for each message, unless that has to wait."""
+        match request.WhichOneof("kind"):
+            case "credit":
+                self._credit(request.credit)
+                return True
+            case "settle":
+                return self._acknowledge_only(request)
+            case "get":
+                return self._get_at_once(request.id)
+        return False
 
     # --- publishing
 
@@ -207,6 +222,7 @@ class QueueSession:
             lambda: self._sent_bytes.get(number, 0) - self._received_bytes.get(number, 0),
         )
         session.protocol = attach.protocol
+        session.takes_parts = self._session.is_own
         queue.linked_sessions += 1
         self._consumers[number] = LinkedConsumer(session, attach)
         return self._consumers[number]
@@ -243,7 +259,7 @@ class QueueSession:
         for one in deliveries:
             is_old = bool(below) and parse_prefix(one.entry)[0].first_ordinal < below
             redelivered.append(is_old or one.redelivery_count > 0)
-            size_bytes += len(one.entry)
+            size_bytes += one.size_bytes if isinstance(one, Part) else len(one.entry)
             if one.redelivery_count:
                 queue.last_redelivery = one.redelivery_count, now_ms
         if number != GETTER:
@@ -274,6 +290,26 @@ class QueueSession:
         for number in finished:
             self._close_consumer(number)
 
+    def _acknowledge_only(self, request: pb.Request) -> bool:
+        """Handle a `Settle` that has only acknowledgements. No client awaits their write.
+
+        The response tells the other broker that it need not send them to the next owner.
+        """
+        positions = []
+        for one in request.settle.outcomes:
+            if one.kind != ACKNOWLEDGE:
+                return False
+            positions.append(_position_of(one))
+        if positions:
+            self._acknowledge(positions, request.id)
+            self._settled()
+        return bool(positions)
+
+    def _settled(self) -> None:
+        if self._cancelled:
+            self._close_finished()
+        self._queue.settled()
+
     async def _settle(self, settle: pb.Settle) -> None:
         """Acknowledge and reject by position, so that it works for an earlier owner's messages."""
         acknowledged = []
@@ -281,8 +317,7 @@ class QueueSession:
         for one in settle.outcomes:
             kind = one.kind
             has_requeued |= kind == REQUEUE
-            mask = int.from_bytes(one.mask, "little")
-            position = MessagePosition(one.ledger_id, one.entry_id, -1, mask, one.epoch)
+            position = _position_of(one)
             if one.delivery_count and self._queue.redelivered_below:
                 await self._count_earlier_delivery(position, one.delivery_count)
             if kind == ACKNOWLEDGE:
@@ -293,14 +328,12 @@ class QueueSession:
                 if kind == pb.Outcome.UNUSED:
                     self._queue.operations.return_unused(consumer.session, position)
                 else:
-                    self._queue.requeued(consumer, mask.bit_count())
+                    self._queue.requeued(consumer, position.batch_mask.bit_count())
                     consumer.session.negative([position], counted=kind == REQUEUE)
                 self._queue.wake()
         if acknowledged:
             self._acknowledge(acknowledged)
-        if self._cancelled:
-            self._close_finished()
-        self._queue.settled()
+        self._settled()
         # A quorum queue first delivers the requeued messages.
         if has_requeued and self._queue.rules.queue_type == CLASSIC:
             with suppress(MagnetarError):  # the timer tries again
@@ -312,14 +345,15 @@ class QueueSession:
             with suppress(MagnetarError), short_wait():  # the message then gets one more attempt
                 await self._queue.operations.count_delivery(position, count)
 
-    def _acknowledge(self, positions: list[MessagePosition]) -> None:
-        """Acknowledge messages, and retry while the object store is unavailable.
+    def _acknowledge(self, positions: list[MessagePosition], request_id: int = 0) -> None:
+        """Acknowledge messages, and respond to the request, if any, once that is durable.
 
-        An error would end the link, and fail its publishes too.
+        It retries while the object store is unavailable, because an error would end the link, and
+        fail its publishes too.
         """
         loop = asyncio.get_running_loop()
         result: asyncio.Future[MagnetarError | None] = loop.create_future()
-        self._track(result)
+        self._track(result, request_id)
         self._try_to_acknowledge(positions, result)
 
     def _try_to_acknowledge(
@@ -332,17 +366,19 @@ class QueueSession:
                 result.set_result(error)
 
         if not result.done():
-            self._subscription.acknowledge(positions, None, on_done)
+            self._subscription.acknowledge(positions, None, on_done, is_awaited=False)
 
-    def _track(self, result: asyncio.Future[MagnetarError | None]) -> None:
+    def _track(self, result: asyncio.Future[MagnetarError | None], request_id: int = 0) -> None:
         self._acknowledging.add(result)
-        result.add_done_callback(self._acknowledged)
+        result.add_done_callback(partial(self._acknowledged, request_id))
 
-    def _acknowledged(self, result: asyncio.Future[MagnetarError | None]) -> None:
+    def _acknowledged(self, request_id: int, result: asyncio.Future[MagnetarError | None]) -> None:
         if result.cancelled():
             return
         if (error := result.result()) is not None and not isinstance(error, InvalidArgument):
             self._session.end(ConnectionFailed(str(error)))  # the outcomes are sent again
+        elif request_id:
+            self._session.respond(pb.Response(id=request_id))
 
     async def _reject_soon(
         self, consumer: LinkedConsumer | None, position: MessagePosition
@@ -358,8 +394,7 @@ class QueueSession:
                     continue
                 except MagnetarError as error:
                     return error
-                self._close_finished()
-                self._queue.settled()
+                self._settled()
                 return None
 
         try:
@@ -381,9 +416,21 @@ class QueueSession:
             raise
 
     async def _flushed(self) -> pb.Response:
+        self._subscription.write_acknowledgements()
         await self._acknowledging.wait()  # those of an earlier owner's messages need a read first
         await done(partial(self._subscription.acknowledge, (), None))
         return pb.Response()
+
+    def _get_at_once(self, request_id: int) -> bool:
+        queue = self._queue
+        getter = self._consumers.get(GETTER)
+        if getter is None or self._getting.locked() or not queue.has_applied_rules:
+            return False
+        queue.note_use()
+        if not queue.operations.take_one_at_once(getter.session):
+            return False
+        self._session.respond(pb.Response(id=request_id, messages=queue.length.messages))
+        return True
 
     async def _get(self) -> pb.Response:
         queue = self._queue
@@ -416,6 +463,11 @@ class QueueSession:
         purged = await self._subscription.backlog_expiry.expire_older_than(ALL_AGES_MS)
         await self._subscription.flushed()
         return pb.Response(messages=purged)
+
+
+def _position_of(outcome: pb.Outcome) -> MessagePosition:
+    mask = int.from_bytes(outcome.mask, "little")
+    return MessagePosition(outcome.ledger_id, outcome.entry_id, -1, mask, outcome.epoch)
 
 
 def _client_of(attach: pb.Attach) -> ClientInfo | None:

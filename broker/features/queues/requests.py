@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final
 
 from broker.access.context import acting_as
@@ -437,8 +437,11 @@ class ExchangeRequests:
     ) -> QueueLink:
         """Return the link to a queue. Raises QueueLocked if it belongs to another connection."""
         await self._on_queue(principal, _for_queue(name, operation), namespace, name)
-        async with self.in_time():
-            queue = (await self.router.topology(namespace)).queue(name)
+        self._context.membership.check_serving()
+        if (topology := self.router.follower(namespace).current) is None:
+            async with self.in_time():
+                topology = await self.router.topology(namespace)
+        queue = topology.queue(name)
         if not (name.startswith(REPLY_PREFIX) and operation == "queues.get"):
             queue.check_holder(connection)
         return self.router.link(namespace, queue)
@@ -707,6 +710,7 @@ def exchange_resource(namespace: str, exchange: str) -> Resource:
     return replace(found, routing_name=exchange or DEFAULT_EXCHANGE)
 
 
+@lru_cache(1024)
 def queue_resource(namespace: str, queue: str) -> Resource:
     """Return the resource by which permissions name a queue. Direct replies share one name."""
     name = REPLY_TO if queue.startswith(REPLY_PREFIX) else queue

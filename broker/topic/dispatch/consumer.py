@@ -54,6 +54,7 @@ class Consumer:
         "protocol",
         "reports_begun",
         "stands_by",
+        "takes_parts",
         "takes_shares",
         "unacknowledged",
         "whole_entries",
@@ -75,6 +76,8 @@ class Consumer:
         self.protocol = ""
         self.whole_entries = request.whole_entries
         self.takes_shares = request.takes_shares
+        self.takes_parts = False
+        """Whether it is in this process, and reads its messages from a decoded entry (`Part`)."""
         self.cuts_erased = request.cuts_erased
         self.priority_level = request.priority_level
         self.hash_ranges = request.hash_ranges.ranges if request.hash_ranges else ()

@@ -102,7 +102,7 @@ class Dispatcher[C: Consumer]:
         """Number of calls to `restart`."""
         self.activity = Waiters()
         """Woken by each pass, by durable acknowledgements, by a leaving consumer and by `close`."""
-        self._is_scheduled = False
+        self._scheduled: asyncio.Handle | None = None
         self._is_running = False
         self._needs_pass_anyway = True
         """Whether more capacity needs a pass even if everything is delivered."""
@@ -228,9 +228,8 @@ class Dispatcher[C: Consumer]:
     def schedule(self) -> None:
         """Schedule a pass for the next turn, unless one is already scheduled."""
         self.following.consumer = None
-        if not self._is_scheduled and self.consumers and not self.is_paused:
-            self._is_scheduled = True
-            asyncio.get_running_loop().call_soon(self._run_scheduled)
+        if self._scheduled is None and self.consumers and not self.is_paused:
+            self._scheduled = asyncio.get_running_loop().call_soon(self._run_scheduled)
 
     def offer(self, consumer: C, *, at_once: bool = False) -> None:
         """Continue to deliver, if necessary, because this consumer may be able to take more."""
@@ -262,7 +261,7 @@ class Dispatcher[C: Consumer]:
         return self.following.consumer is None and not self._reader.at_end
 
     def _run_scheduled(self) -> None:
-        self._is_scheduled = False
+        self._scheduled = None
         self.dispatch()
 
     def dispatch(self) -> None:
@@ -272,6 +271,9 @@ class Dispatcher[C: Consumer]:
             return
         if not self.is_paused:
             self._host.apply_collected()
+        if self._scheduled is not None:
+            self._scheduled.cancel()
+            self._scheduled = None
         self.following.consumer = None
         self.activity.wake()  # the waiting tasks run after this pass
         self._needs_pass_anyway = True
@@ -298,7 +300,7 @@ class Dispatcher[C: Consumer]:
             self.schedule()
         else:
             self._needs_pass_anyway = self._host.pass_ended() or self._picker.switching
-            if not (self._is_scheduled or self.is_paused or self._can_proceed()):
+            if not (self._scheduled or self.is_paused or self._can_proceed()):
                 self.following.begin(len(self.consumers))
 
     def _wake_in(self, seconds: float) -> None:

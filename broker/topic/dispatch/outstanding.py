@@ -170,7 +170,7 @@ class Outstanding:
         pieces = self.redeliveries or self.unsent or None
         keeps_order = self.mode.in_order or is_queue
         if pieces is not None and keeps_order:
-            if self.unsent and self.unsent[0].ordinal < pieces[0].ordinal:
+            if self.redeliveries and self.unsent and self.unsent[0].ordinal < pieces[0].ordinal:
                 pieces = self.unsent
             if entry is not None and entry.ready_ordinal > pieces[0].ordinal:
                 return pieces
@@ -227,7 +227,8 @@ class Outstanding:
     def keep_of_first(self, pieces: deque[Piece], mask: int) -> None:
         """Keep only these messages of a queue's first piece."""
         if mask:
-            pieces[0] = pieces[0]._replace(mask=mask)
+            first = pieces[0]
+            pieces[0] = Piece(first.entry, mask, *first[2:])  # `_replace` is much slower
         else:
             pieces.popleft()
 

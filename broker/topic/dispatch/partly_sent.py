@@ -43,6 +43,7 @@ class PartlySentEntries:
     def __init__(self, sender: Sender, clock: Clock, wake: Callable[[], None]) -> None:
         self._sender = sender
         self._outstanding = sender.outstanding
+        self._opened = sender.opened
         self._host = sender.host
         self._clock = clock
         self._wake = wake
@@ -64,9 +65,11 @@ class PartlySentEntries:
         if self._size_bytes or queued.unsent or queued.redeliveries or queued.unrouted:
             # Pieces of one entry are adjacent, and a queue rarely has more than two entries.
             ends = {queue[at].entry for queue in queued.queues if queue for at in (0, -1)}
-            size_bytes = sum(len(entry.body) for entry in ends)
+            size_bytes = sum([len(entry.body) for entry in ends]) + self._opened.keep(ends)
             if size_bytes != self._size_bytes or self._sender.has_sent:
                 self._count(size_bytes)
+        else:
+            self._opened.forget()
 
     def evict(self) -> None:
         sender = self._sender
@@ -75,6 +78,7 @@ class PartlySentEntries:
             self._count(self._size_bytes)
             return
         self._size_bytes = 0
+        self._opened.forget()
         self.is_evicted = True
         self._outstanding.replace_entries(EvictedEntry)
 
@@ -92,6 +96,7 @@ class PartlySentEntries:
     def clear(self) -> None:
         """Note that the queues have been emptied."""
         self.stop_reading()
+        self._opened.forget()
         self._count(0)
         self.is_evicted = False
         self.problem = None

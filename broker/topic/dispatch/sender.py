@@ -134,7 +134,6 @@ class Sender:
 
     def end_pass(self) -> None:
         """Flush the deliveries of this pass to the consumers."""
-        self.opened.forget()
         served = self._served
         self.has_sent = bool(served)
         self._served = {}
@@ -356,21 +355,26 @@ class Sender:
             is_over_limit = outstanding.in_flight.entries > self.limits.in_flight_entries
             if is_over_limit and self.capacity.may_untrack:
                 outstanding.forget_oldest()
-        if messages == entry.count:
-            body, skip, picked = entry.body, b"", b""
-        elif self._should_cut(consumer, entry, mask):
-            body, skip, picked = cut_entry(entry, mask, self.opened)
-            self.budget -= cutting_cost_bytes(entry, messages)
+        delivery: Delivery
+        is_part = consumer.takes_parts and messages < entry.count
+        if is_part and (part := self.opened.part(entry, mask, redelivered, progress.epoch)):
+            delivery, size_bytes = part, part.size_bytes
         else:
-            body, skip, picked = whole_entry(entry, mask)
-        size_bytes = len(body)
+            if messages == entry.count:
+                body, skip, picked = entry.body, b"", b""
+            elif self._should_cut(consumer, entry, mask):
+                body, skip, picked = cut_entry(entry, mask, self.opened)
+                self.budget -= cutting_cost_bytes(entry, messages)
+            else:
+                body, skip, picked = whole_entry(entry, mask)
+            size_bytes = len(body)
+            delivery = Delivery(
+                entry.ledger_id, entry.entry_id, body, skip, redelivered, progress.epoch, picked
+            )
         self.budget -= ENTRY_COST_BYTES
         self._count(messages, size_bytes, () if redelivered else (entry.append_time_ms,))
         if self.throttle.queues and not self.throttle.spend(messages, size_bytes):
             self.budget = 0
-        delivery = Delivery(
-            entry.ledger_id, entry.entry_id, body, skip, redelivered, progress.epoch, picked
-        )
         suspects = progress.counts.suspects
         if (
             suspects

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Container
 from typing import NamedTuple
 
+from broker.api.requests import Part
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.cursor import full_mask
 from magnetar.entry import (
@@ -41,6 +43,8 @@ The unit is bytes: one extraction costs as much as sending this many bytes.
 """
 WHOLE_BYTES = 4_096
 """An entry is sent whole unless removing unwanted messages saves more than this many bytes."""
+MAX_KEPT_BYTES = 1 << 20
+"""The largest decoded entry that is kept from one pass to the next."""
 
 
 def cutting_cost_bytes(entry: StoredEntry, messages: int, parts: int = 1) -> int:
@@ -104,9 +108,7 @@ def cut_entry(entry: StoredEntry, mask: int, opened: OpenedEntry | None = None) 
 
 
 class OpenedEntry:
-    """Caches the last decoded entry, so that an entry split among consumers is decompressed only
-    once.
-    """
+    """Caches the last decoded entry, so that one that is sent in parts is decoded only once."""
 
     __slots__ = ("_entry", "_view")
 
@@ -120,9 +122,32 @@ class OpenedEntry:
         Raises InvalidFrame if the entry is malformed.
         """
         if entry is not self._entry or self._view is None:
-            self._view = entry.view()
+            self._view = entry.view(verify=True)
             self._entry = entry
         return self._view
+
+    def part(self, entry: StoredEntry, mask: int, redelivered: int, epoch: int) -> Part | None:
+        """Return a delivery of these messages, or None if it needs the stored bytes."""
+        if entry.is_compacted:
+            return None
+        part = Part(entry.ledger_id, entry.entry_id, entry.body, b"", redelivered, epoch)
+        try:
+            part.view = self.view(entry)
+        except InvalidFrame:
+            return None
+        part.indexes = indexes_of(mask)
+        part.size_bytes = len(entry.body) * len(part.indexes) // entry.count
+        return part
+
+    def keep(self, entries: Container[StoredEntry]) -> int:
+        """Forget the entry unless it is one of these. Return the memory that is still used."""
+        if self._view is None:
+            return 0
+        size_bytes = self._view.header.uncompressed_bytes
+        if size_bytes <= MAX_KEPT_BYTES and self._entry in entries:
+            return size_bytes
+        self.forget()
+        return 0
 
     def forget(self) -> None:
         self._entry = self._view = None

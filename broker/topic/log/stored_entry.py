@@ -111,12 +111,12 @@ class StoredEntry:
         """A bitmap of the messages that are not `removed`."""
         return ((1 << self.count) - 1) & ~self.removed
 
-    def view(self) -> EntryView:
+    def view(self, *, verify: bool = False) -> EntryView:
         """Return the messages by their original batch indexes. Raises InvalidFrame."""
         batch = parse_prefix(self.body)[1]
         if self.picked:
             return PickedView(batch, self.picked.to_bytes((self.count + 7) // 8, "little"))
-        return EntryView(batch, verify=False)
+        return EntryView(batch, verify=verify)
 
     def has_encrypted_message(self, index: int) -> bool:
         """Return whether this is an encrypted batch in which Pulsar's clients find this index."""

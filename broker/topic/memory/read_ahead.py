@@ -53,6 +53,10 @@ class ReadAhead:
 
     def hold(self, tenant: str, buffer: EntryBuffer, size_bytes: int) -> None:
         """Record a buffer's size, and make it the last to be evicted. 0 forgets the buffer."""
+        buffers = self._buffers.get(tenant)
+        if buffers and buffers.get(buffer) == (size_bytes, self._evictions):
+            buffers.move_to_end(buffer)
+            return
         self._forget(tenant, buffer)
         if size_bytes:
             buffers = self._buffers.setdefault(tenant, OrderedDict())

@@ -27,6 +27,9 @@ def lowest_bits(mask: int, limit: int) -> int:
     """Keep the lowest set bits of `mask`, at most `limit` of them, and clear the rest."""
     if mask.bit_count() <= limit:
         return mask
+    consecutive = mask & (mask & -mask) * ((1 << max(limit, 0)) - 1)
+    if consecutive.bit_count() == limit:
+        return consecutive
     low, high = 0, mask.bit_length()
     while low < high:  # find the shortest prefix with `limit` set bits
         middle = (low + high) // 2

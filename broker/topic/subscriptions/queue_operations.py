@@ -68,6 +68,14 @@ class QueueOperations:
         """Move a consumer to the end of the round-robin order."""
         self._dispatcher.serve_last(session)
 
+    def take_one_at_once(self, session: ConsumerSession) -> bool:
+        """Like `take_one`, but return False instead of waiting."""
+        session.permits = 1
+        session.resume(at_once=True)
+        is_done = not self._expects_delivery(session)
+        session.revoke_permits()
+        return is_done
+
     async def take_one(
         self, session: ConsumerSession, *, timeout_s: float, offloaded_s: float
     ) -> None:

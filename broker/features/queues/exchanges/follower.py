@@ -47,8 +47,8 @@ class Follower(Link):
     @property
     def current(self) -> Topology | None:
         """The topology, or None if it may be outdated. Use it only until the next `await`."""
-        self.touch()
-        return self.leased
+        self._used_s = now_s = self._clock.monotonic_s()  # like `touch`; this runs per message
+        return self._topology if now_s < self._lease_end_s else None
 
     @property
     def leased(self) -> Topology | None:

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from broker.cluster.links.deliveries import Deliveries
 from broker.cluster.links.link import Link, LinkContext
 from broker.cluster.links.link_pb2 import Count, Empty, Open, Request, Response
+from broker.cluster.links.unencoded import Unencoded
 from broker.features.queues.exchanges.appender import Appender
 from broker.features.queues.exchanges.receiver import Receiver
 from broker.features.queues.records import encode_change
@@ -85,8 +86,9 @@ class QueueLink(Link):
         self.appender.opened(response)
         self.receiver.opened()
 
-    def delivered(self, deliveries: Deliveries) -> None:
-        self.receiver.received(deliveries)
+    def delivered(self, response: Unencoded) -> None:
+        assert isinstance(response, Deliveries)
+        self.receiver.received(response)
 
     async def before_end(self, error: MagnetarError) -> MagnetarError:
         if isinstance(error, TopicNotFound) and self._on_missing is not None:

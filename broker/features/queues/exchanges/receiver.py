@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol
 
-from broker.api.requests import Delivery
+from broker.api.requests import Delivery, Part
 from broker.cluster.links import link_pb2 as pb
 from broker.cluster.links.deliveries import Deliveries
 from broker.cluster.links.link import Link
@@ -317,6 +317,8 @@ class Receiver:
 
     def _read(self, entry: _Entry, delivery: Delivery) -> tuple[Sequence[int], list[Message]]:
         """Return the consumer's messages, after their indexes in the stored entry."""
+        if isinstance(delivery, Part):
+            return delivery.indexes, messages_at(delivery.view, delivery.indexes, self._name)
         body, view = self._shared.get(entry, (None, None))
         if view is None or body != delivery.entry:
             view = EntryView(parse_prefix(delivery.entry)[1])

@@ -86,3 +86,23 @@ async def test_a_consumer_that_acknowledges_nothing_gets_more_than_the_lowest_ba
             await raw.publish("q", bytes(MAX_UNREPORTED_BYTES // 3))
 
         assert len(await raw.receive(30)) == 30
+
+
+@pytest.mark.parametrize("uses_get", [False, True])
+async def test_one_message_at_a_time_needs_no_write_no_task_and_no_encoding(uses_get):
+    async with declared() as (_, raw):
+        await raw.publish("q", *[bytes(1_000)] * 100)
+        if not uses_get:
+            await raw.consume("q", prefetch=1)
+
+        async def take() -> None:
+            [one] = [await raw.get("q", no_ack=False)] if uses_get else await raw.receive()
+            raw.send(Method.BASIC_ACK, one.tag, False)
+
+        calls = await calls_per_message([take])
+
+    assert total(calls, "broker/topic/subscriptions/acknowledging.py:_apply") > 0.7
+    assert total(calls, "ledger/chain.py:submit") < 0.3
+    assert total(calls, "broker/cluster/links/session.py:_spawn") == 0
+    assert total(calls, "client/magnetar/entry/select.py:select") == 0
+    assert total(calls, "client/magnetar/entry/view.py:__init__") < 0.3

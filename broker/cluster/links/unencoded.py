@@ -1,0 +1,16 @@
+"""What an owner sends as objects to a link in its own process."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+
+from broker.cluster.links.link_pb2 import Response
+
+
+class Unencoded(ABC):
+    """A response that only a link to another broker encodes."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def encode(self) -> Response: ...
