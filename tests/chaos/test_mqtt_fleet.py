@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.events import Event
 from magnetar import Client
 from magnetar.runtime.network import Address
 from server.local.ports import LOOPBACK

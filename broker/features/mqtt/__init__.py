@@ -5,7 +5,7 @@
 An MQTT topic is the key of a message. docs/adr/mqtt.md#mqtt-topics-are-keys-in-one-log gives the
 reasons.
 
-- `reasons`: MQTT 5's reason codes. `events_pb2` has what brokers send to the owner, and get back.
+- `reasons`: MQTT 5's reason codes. `events` has what brokers send to the owner, and get back.
 - `requests`: authorizes clients, at any broker.
 - `feature`: plugs the sessions into their topic.
 - `context`: what these classes need from their topic and their broker.

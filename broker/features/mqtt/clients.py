@@ -16,7 +16,8 @@ from typing import Final
 from broker.api.refusal import Refusal
 from broker.features.mqtt.context import MqttContext, MqttHost
 from broker.features.mqtt.dispatch.delivery import Delivery
-from broker.features.mqtt.events_pb2 import Connect, Event
+from broker.features.mqtt.events import NO_MESSAGE, Event, disconnect_event
+from broker.features.mqtt.events_pb2 import Connect
 from broker.features.mqtt.publishing.intake import Intake
 from broker.features.mqtt.publishing.publishes import Publishes
 from broker.features.mqtt.reasons import Reason, reason_of
@@ -47,6 +48,7 @@ _FAULTS: Final = (
     Reason.INVALID_TOPIC_ALIAS,
 )
 """The reasons for which a broker closes the connection of a faulty client."""
+_ACKNOWLEDGEMENTS: Final = (Event.PUBACK, Event.PUBREC, Event.PUBCOMP)
 _NEEDS_NO_SESSION: Final = (Event.CONNECT, Event.RESUME, *_ADMINISTERED)
 
 SUSPENDED_CHECK_S: Final = 60.0
@@ -117,7 +119,7 @@ class Clients:
                 if busy := self._busy.get(connection.client_id):
                     busy.waiting = deque(one for one in busy.waiting if one[0] is not connection)
                 self._confirm(connection, event)
-        elif session is not None and kind in (Event.PUBACK, Event.PUBREC, Event.PUBCOMP):
+        elif session is not None and kind in _ACKNOWLEDGEMENTS:
             self._delivery.acknowledge(connection, session, event)
         elif session is not None and kind == Event.PUBREL:
             self._publishes.release(connection, session, event)
@@ -155,10 +157,9 @@ class Clients:
             assert session.attached is not None
             self._accept(connection, session, wanted, session.attached.was_present)
             return
-        if (refusal := self._refusal(wanted, has_will=event.HasField("message"))) is not None:
-            self._journal.send(
-                connection, kind=Event.CONNACK, reason=reason_of(refusal), problem=str(refusal)
-            )
+        if (refusal := self._refusal(wanted, has_will=event.message is not NO_MESSAGE)) is not None:
+            refused = Event(Event.CONNACK, reason=reason_of(refusal), problem=str(refusal))
+            self._journal.send(connection, refused)
             return
         if (session := store.by_client.get(wanted.client_id)) is not None:
             if (old := self._delivery.online.get(session)) is not None:
@@ -181,7 +182,7 @@ class Clients:
                 return
             self._cancel_timer(session)
         session = store.by_client.get(wanted.client_id)
-        expiry_s = min(event.expiry_s, self._limits.max_session_expiry_s)
+        expiry_s = min(event.expiry_s or 0, self._limits.max_session_expiry_s)
         opened = Opened(
             session.id if session else store.last_session_id + 1,
             wanted.client_id,
@@ -197,13 +198,11 @@ class Clients:
         self, connection: RemoteConnection, session: MqttSession, wanted: Connect, was_present: bool
     ) -> None:
         self._journal.change(Attached(session.id, connection.link, connection.id, was_present))
-        self._journal.send(
-            connection,
-            kind=Event.CONNACK,
-            session_present=was_present,
-            expiry_s=session.opened.expiry_s,
-            is_resumable=True,
-        )
+        accepted = Event(Event.CONNACK)
+        accepted.session_present = was_present
+        accepted.expiry_s = session.opened.expiry_s
+        accepted.is_resumable = True
+        self._journal.send(connection, accepted)
         connection.max_in_flight = min(wanted.receive_maximum, self._limits.max_in_flight)
         session.checked_filters = tuple(wanted.readable) if wanted.is_confined else None
         self._delivery.attach(connection, session)
@@ -212,7 +211,7 @@ class Clients:
         if (session := self._take_attached(connection)) is not None:
             assert session.attached is not None
             self._journal.change(session.attached)  # only the owner can write it
-            self._journal.send(connection, kind=Event.RESUME)
+            self._journal.send(connection, Event(Event.RESUME))
             max_in_flight = min(event.connect.receive_maximum, self._limits.max_in_flight)
             connection.max_in_flight = max_in_flight
             self._delivery.reattach(connection, session, event)
@@ -220,8 +219,7 @@ class Clients:
             self._send_taken_over(connection)
         else:
             problem = "the topic's owner has ended this connection while it was unreachable"
-            reason = Reason.SERVER_UNAVAILABLE
-            self._journal.send(connection, kind=Event.DISCONNECT, reason=reason, problem=problem)
+            self._journal.send(connection, disconnect_event(Reason.SERVER_UNAVAILABLE, problem))
 
     def _take_attached(self, connection: RemoteConnection) -> MqttSession | None:
         """Return the session that a connection had in an earlier stream, and end its suspension."""
@@ -234,8 +232,7 @@ class Clients:
         return session
 
     def _send_taken_over(self, connection: RemoteConnection) -> None:
-        reason = Reason.SESSION_TAKEN_OVER
-        self._journal.send(connection, kind=Event.DISCONNECT, reason=reason, problem=_TAKEN_OVER)
+        self._journal.send(connection, disconnect_event(Reason.SESSION_TAKEN_OVER, _TAKEN_OVER))
 
     def _administer(self, caller: RemoteConnection, request: Event) -> None:
         """Close a client's connection, and perhaps end its session. The will is not discarded."""
@@ -247,8 +244,7 @@ class Clients:
             return
         opened, problem = session.opened, _ADMINISTERED[request.kind]
         if (old := self._delivery.online.get(session)) is not None:
-            reason = Reason.ADMINISTRATIVE_ACTION
-            self._journal.send(old, kind=Event.DISCONNECT, reason=reason, problem=problem)
+            self._journal.send(old, disconnect_event(Reason.ADMINISTRATIVE_ACTION, problem))
         if old is not None or request.kind == Event.END_SESSION:
             self._note_disconnect(old or caller, problem)
         if request.kind == Event.END_SESSION:
@@ -258,7 +254,7 @@ class Clients:
         if (storing_will := self._busy.get(caller.client_id)) is None:
             self._confirm(caller, request)
         else:
-            storing_will.waiting.append((caller, Event(kind=Event.DISCONNECT, request=1)))
+            storing_will.waiting.append((caller, Event(Event.DISCONNECT, request=1)))
 
     def _note_disconnect(
         self, old: RemoteConnection, reason: str, is_failure: bool = False
@@ -277,7 +273,7 @@ class Clients:
         """
         if session not in self._successors:
             self._send_taken_over(old)
-            lost = Event(kind=Event.DISCONNECT, may_return=True)
+            lost = disconnect_event(Reason.SUCCESS, may_return=True)
             self._timers[session] = asyncio.get_running_loop().call_later(
                 TAKEOVER_TIMEOUT_S, self._handle_and_commit, old, lost
             )
@@ -293,7 +289,7 @@ class Clients:
 
     def _confirm(self, connection: RemoteConnection, disconnect: Event) -> None:
         if disconnect.request:
-            self._journal.send(connection, request=disconnect.request)
+            self._journal.send(connection, Event(Event.CREDIT, request=disconnect.request))
 
     def _refusal(self, wanted: Connect, *, has_will: bool) -> MagnetarError | None:
         if self._host.policies.encryption_required and has_will:
@@ -332,7 +328,7 @@ class Clients:
         opened = session.opened
         if event.reason == Reason.SUCCESS:
             opened = opened._replace(will=b"")
-        if event.HasField("expiry_s") and session.is_persistent:
+        if event.expiry_s is not None and session.is_persistent:
             opened = opened._replace(
                 expiry_s=min(event.expiry_s, self._limits.max_session_expiry_s)
             )

@@ -15,7 +15,8 @@ from broker.features.mqtt.context import MqttContext, MqttHost
 from broker.features.mqtt.devices import Devices
 from broker.features.mqtt.dispatch.delivery import Delivery
 from broker.features.mqtt.dispatch.routing import Routing
-from broker.features.mqtt.events_pb2 import Connect, Event, Events, Message
+from broker.features.mqtt.events import Event, disconnect_event
+from broker.features.mqtt.events_pb2 import Connect, Message
 from broker.features.mqtt.links.broker_link import BrokerLink
 from broker.features.mqtt.publishing.intake import Intake
 from broker.features.mqtt.publishing.reserved_topics import is_reserved
@@ -50,9 +51,9 @@ class MqttCoordinator:
         self._clock = context.clock
         self._journal = journal = Journal(host, store)
         self._delivery = delivery = Delivery(host, store, context, journal, self.commit)
-        self._routing = Routing(host, store, context, journal, delivery)
         self.retained = retained = RetainedStorage(host, store, context, journal)
         self.intake = Intake(host, context, self._report)
+        self._routing = Routing(host, store, context, journal, delivery, self.intake)
         self.clients = Clients(
             host=host,
             store=store,
@@ -155,7 +156,7 @@ class MqttCoordinator:
         if not await self._until(lambda: self._journal.is_idle):
             return
         for link in self.links:
-            link.send(Events(events=[Event(kind=Event.HANDED_OFF)]))
+            link.send([Event(Event.HANDED_OFF)])
 
     async def _until(self, is_done: Callable[[], bool]) -> bool:
         deadline_s = self._clock.monotonic_s() + HAND_OFF_TIMEOUT_S
@@ -193,7 +194,7 @@ class MqttCoordinator:
         link = BrokerLink(self, session, request)
         if self._host.standby:
             problem, reason = f"{self._host.name}: {self._host.standby}", Reason.SERVER_UNAVAILABLE
-            link.send(Events(events=[Event(kind=Event.DISCONNECT, reason=reason, problem=problem)]))
+            link.send([disconnect_event(reason, problem)])
             raise ConnectionFailed(problem)
         for other in [one for one in self.links if link.id and one.id == link.id]:
             replaced = ConnectionFailed("the link has opened a newer stream")
@@ -232,7 +233,7 @@ class MqttCoordinator:
             connect = Connect(client_id=client_id)
             caller = RemoteConnection(lambda _events: on_done(None), 0, 0, connect)
             kind = Event.END_SESSION if ends_session else Event.CLOSE
-            self.clients.handle(caller, Event(kind=kind, request=1))
+            self.clients.handle(caller, Event(kind, request=1))
             self.commit()
 
         await self._admin_call(begin)
@@ -245,7 +246,8 @@ class MqttCoordinator:
                 self.intake.add(Message(topic=mqtt_topic, retain=True), on_done)
                 return
             self._journal.change(Retained(mqtt_topic, self._store.routed_ordinal))  # not in a log
-            self._journal.send(RemoteConnection(lambda _events: on_done(None), 0, 0, Connect()))
+            caller = RemoteConnection(lambda _events: on_done(None), 0, 0, Connect())
+            self._journal.send(caller, Event(Event.CREDIT))
             self.commit()
 
         await self._admin_call(begin)

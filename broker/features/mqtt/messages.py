@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from itertools import chain
-from typing import Final, NamedTuple
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
@@ -22,12 +23,21 @@ _OPTIONAL_COLUMNS: Final = Flag.PROPERTIES | Flag.TAGS | Flag.EXPIRES
 _ENVELOPE: Final = bytes([WireProtocol.MQTT])
 
 
-class Stored(NamedTuple):
+@dataclass(slots=True)
+class Stored:
     """A message from the log, with its payload and its expiry time."""
 
     message: Message
     expires_ms: int
     """0 means never."""
+    size_bytes: int
+    payload_bytes: int
+    receivers: int = 0
+    """How many sessions have yet to get it before it can leave the cache, or 0 if unknown."""
+
+
+def stored_message(message: Message, expires_ms: int) -> Stored:
+    return Stored(message, expires_ms, message.ByteSize(), len(message.payload))
 
 
 def size_of(message: Message) -> int:
@@ -43,15 +53,11 @@ def encode_messages(
 ) -> bytes:
     """Encode messages as one batch. The fields that only MQTT has go into the envelopes."""
     properties, envelopes = list[dict[str, str] | None](), []
+    envelope = Message()
     for one in messages:
-        envelope = Message(
-            qos=one.qos,
-            retain=one.retain,
-            properties=one.properties,
-            session=one.session,
-            packet_id=one.packet_id,
-            is_will=one.is_will,
-        )
+        envelope.qos, envelope.retain, envelope.is_will = one.qos, one.retain, one.is_will
+        envelope.session, envelope.packet_id = one.session, one.packet_id
+        envelope.properties = one.properties
         pairs = None
         if texts := one.user_properties:
             pairs = dict(zip(texts[::2], texts[1::2], strict=True))
@@ -59,6 +65,8 @@ def encode_messages(
                 envelope.user_properties.extend(texts)
         properties.append(pairs)
         envelopes.append(_ENVELOPE + envelope.SerializeToString())
+        if texts:
+            envelope.ClearField("user_properties")
     columns = Columns(
         expires_after_ms=[one.ttl_ms for one in messages],
         partition_keys=[one.topic for one in messages],
@@ -93,11 +101,11 @@ def with_content(message: Message, view: EntryView, index: int, append_time_ms: 
     message.payload = view.payload(index)
     if not view.header.flags & _OPTIONAL_COLUMNS:
         message.ttl_ms = 0
-        return Stored(message, 0)
+        return stored_message(message, 0)
     if not message.user_properties:
         pairs = view.properties(index)
         if (tag := view.tag(index)) is not None:
             pairs[TAG_PROPERTY] = tag
         message.user_properties.extend(chain.from_iterable(pairs.items()))
     message.ttl_ms = ttl_ms = view.expires_after_ms(index)
-    return Stored(message, append_time_ms + ttl_ms if ttl_ms else 0)
+    return stored_message(message, append_time_ms + ttl_ms if ttl_ms else 0)

@@ -8,7 +8,8 @@ from typing import Final
 
 from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.dispatch.delivery import Delivery
-from broker.features.mqtt.events_pb2 import Event, Filter
+from broker.features.mqtt.events import Event
+from broker.features.mqtt.events_pb2 import Filter
 from broker.features.mqtt.messages import MAX_QOS
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.state.journal import Journal, RemoteConnection
@@ -43,22 +44,18 @@ class Subscribing:
     def handle(self, connection: RemoteConnection, session: MqttSession, request: Event) -> None:
         """Handle SUBSCRIBE or UNSUBSCRIBE."""
         is_adding = request.kind == Event.SUBSCRIBE
-        response = self._journal.send(
-            connection,
-            kind=Event.SUBACK if is_adding else Event.UNSUBACK,
-            packet_id=request.packet_id,
-            request=request.request,
-            credit_bytes=request.credit_bytes,
-        )
+        response = request.response(Event.SUBACK if is_adding else Event.UNSUBACK)
+        response.filters = results = list[Filter]()
+        self._journal.send(connection, response)
         if (attached := session.attached) is not None:
             if request.request <= attached.last_request:  # an earlier owner has handled it (T6)
-                response.filters.extend(_earlier_results(session, request))
+                results.extend(_earlier_results(session, request))
                 return
             self._journal.change(attached._replace(last_request=request.request))
         for one in request.filters:
             is_new = one.filter not in session.subscriptions
             reason = one.reason or (self._add if is_adding else self._remove)(session, one)
-            response.filters.add(reason=reason)
+            results.append(Filter(reason=reason))
             if is_adding and reason <= MAX_QOS:
                 self.system_topics.subscribed(session, one, is_new)
             self._delivery.count_consumer(session)

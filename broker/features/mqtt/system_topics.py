@@ -11,7 +11,8 @@ from typing import Final, NoReturn
 
 from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.dispatch.delivery import WINDOW_BYTES, Delivery
-from broker.features.mqtt.events_pb2 import Event, Filter, Message
+from broker.features.mqtt.events import Event
+from broker.features.mqtt.events_pb2 import Filter, Message
 from broker.features.mqtt.messages import OVERHEAD_BYTES
 from broker.features.mqtt.publishing.reserved_topics import SYSTEM_PREFIX
 from broker.features.mqtt.state.journal import Journal
@@ -119,13 +120,8 @@ class SystemTopics:
         message = Message(topic=topic, payload=self._figures[topic], retain=retain)
         size_bytes = message.ByteSize() + len(identifiers) + OVERHEAD_BYTES
         connection.unread_bytes += size_bytes
-        self._journal.send(
-            connection,
-            kind=Event.PUBLISH,
-            credit_bytes=size_bytes,
-            message=message,
-            identifiers=identifiers,
-        )
+        event = Event(Event.PUBLISH, 0, size_bytes, message=message, identifiers=identifiers)
+        self._journal.send(connection, event)
         return True
 
     def _update_loads(self) -> None:

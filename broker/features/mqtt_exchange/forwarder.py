@@ -161,7 +161,8 @@ class Forwarder:
             return
         for index in (one for one in indexes if entry.first_ordinal + one >= first):
             heading, time_ms = heading_at(view, index), entry.append_time_ms
-            message, expires_ms = with_content(heading, view, index, time_ms)
+            stored = with_content(heading, view, index, time_ms)
+            message, expires_ms = stored.message, stored.expires_ms
             if not 0 < expires_ms <= (now_ms := self._clock.wall_ms()):
                 converted = to_exchange(message, time_ms, expires_ms and expires_ms - now_ms)
                 yield _Outgoing(converted, routing_key_of(message.topic), message.qos)

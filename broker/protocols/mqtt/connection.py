@@ -9,7 +9,8 @@ from typing import Final, cast
 from broker.access.rules import CONSUME, PRODUCE, Resource
 from broker.api.connection import TenantUse
 from broker.api.refusal import Refusal
-from broker.features.mqtt.events_pb2 import Event, Origin
+from broker.features.mqtt.events import Event, disconnect_event
+from broker.features.mqtt.events_pb2 import Origin
 from broker.features.mqtt.links.link import MqttLink
 from broker.features.mqtt.reasons import Reason, reason_of
 from broker.protocols.credentials import ConnectionCredentials
@@ -60,7 +61,7 @@ _closings = LogThrottle()
 
 def _lost() -> Event:
     problem = "the connection was lost without DISCONNECT"
-    return Event(kind=Event.DISCONNECT, reason=Reason.UNSPECIFIED_ERROR, problem=problem)
+    return disconnect_event(Reason.UNSPECIFIED_ERROR, problem)
 
 
 class MqttConnection(asyncio.Protocol):
@@ -84,7 +85,7 @@ class MqttConnection(asyncio.Protocol):
         self._max_packet_bytes = MAX_CONNECT_BYTES
         self._number = self._pending_bytes = self._taken_bytes = 0
         self._pending = Account(broker.memory.mqtt, tenant="")
-        """Counts `_pending_bytes` in the memory budget, once they exceed `UNCOUNTED_BYTES`."""
+        """Counts `_pending_bytes` in the memory budget, but for an eighth and a little more."""
         self._silence_s = self._heard_s = 0.0
         self._is_accepted = self._is_read_paused = self._is_write_paused = self.closed = False
         self._is_login_slow = False
@@ -132,12 +133,10 @@ class MqttConnection(asyncio.Protocol):
         if self._is_accepted:
             if reason is Reason.SERVER_UNAVAILABLE:  # only CONNACK has this code
                 reason = Reason.SERVER_SHUTTING_DOWN
-            self._send(Event(kind=Event.DISCONNECT, reason=reason, problem=str(error)))
+            self._send(disconnect_event(reason, str(error)))
         elif self._logging_in is not None or reason is Reason.UNSUPPORTED_VERSION or self._is_v5:
-            self._send(Event(kind=Event.CONNACK, reason=reason, problem=str(error)))
-        ended = Event(kind=Event.DISCONNECT, reason=reason, problem=str(error))
-        ended.may_return = reason in _MAY_RETURN
-        self._leave(ended)
+            self._send(Event(Event.CONNACK, reason=reason, problem=str(error)))
+        self._leave(disconnect_event(reason, str(error), may_return=reason in _MAY_RETURN))
 
     def _leave(self, disconnect: Event) -> None:
         if self.closed:
@@ -205,7 +204,7 @@ class MqttConnection(asyncio.Protocol):
                 if self._memory_wait is not None:
                     self._memory_wait.cancel()
                     self._memory_wait = None
-                if end > len(received) or self._has_postponed:
+                if end > len(received) or (self._aliased_bytes and self._has_postponed):
                     break
                 self._has_turn = False
                 self._handle(received[at], bytes(received[found[1] : end]))
@@ -260,7 +259,7 @@ class MqttConnection(asyncio.Protocol):
         """A PINGREQ can wait behind throttled publishes until its client gives up."""
         self._ping_timer = None
         if self._is_read_paused:
-            self._send(Event(kind=Event.PINGRESP))
+            self._send(Event(Event.PINGRESP))
             self._start_ping_timer()
 
     def _handle(self, first_byte: int, body: bytes) -> None:
@@ -275,7 +274,7 @@ class MqttConnection(asyncio.Protocol):
         aliased_bytes = self._codec.aliased_bytes
         self._aliased_bytes += aliased_bytes
         if (kind := event.kind) == Event.PINGREQ:
-            self._send(Event(kind=Event.PINGRESP))
+            self._send(Event(Event.PINGRESP))
         elif kind == Event.DISCONNECT:
             self._leave(event)
         elif kind != Event.PUBLISH or self._may_publish(event):
@@ -290,7 +289,8 @@ class MqttConnection(asyncio.Protocol):
             if kind not in (Event.PUBACK, Event.PUBCOMP):  # these get no response
                 event.credit_bytes = len(body) + aliased_bytes + REQUEST_OVERHEAD_BYTES
                 self._pending_bytes += event.credit_bytes
-                if self._pending_bytes > UNCOUNTED_BYTES and not self.closed:
+                uncounted_bytes = self._pending_bytes - self._pending.size_bytes
+                if uncounted_bytes > UNCOUNTED_BYTES + self._pending_bytes // 8 and not self.closed:
                     self._pending.set(self._pending_bytes)
             self._link.submit(self._number, event)
 
@@ -303,9 +303,7 @@ class MqttConnection(asyncio.Protocol):
         )
         kind = Event.PUBREC if message.qos == 2 else Event.PUBACK
         reason = Reason.NOT_AUTHORIZED
-        self.received(
-            Event(kind=kind, packet_id=event.packet_id, reason=reason, problem=str(error))
-        )
+        self.received(Event(kind, event.packet_id, reason=reason, problem=str(error)))
         return False
 
     def _mark_forbidden(self, event: Event) -> None:
@@ -409,15 +407,16 @@ class MqttConnection(asyncio.Protocol):
             self._deliver(event)
             return
         self._pending_bytes -= event.credit_bytes
-        if self._pending.size_bytes:
+        if self._pending.size_bytes > self._pending_bytes + self._pending_bytes // 8:
             self._pending.set(max(self._pending_bytes, 0))
-        can_refuse = self._is_v5 and event.packet_id and event.reason != Reason.SERVER_UNAVAILABLE
-        if event.problem and not can_refuse:
+        if event.problem and not (
+            self._is_v5 and event.packet_id and event.reason != Reason.SERVER_UNAVAILABLE
+        ):
             self.end(Refusal(Reason(event.reason), event.problem))
         elif kind == Event.CONNACK:
             self._accept(event)
         elif event.packet_id:
-            self._send(event)
+            self._outgoing.write(self._codec.encode(event))
         if self._memory_wait is not None:  # the next packet may now fit into the minimum credit
             self._next_turn = self._next_turn or self._loop.call_soon(self._handle_packets)
         elif self._is_read_paused:
@@ -435,14 +434,14 @@ class MqttConnection(asyncio.Protocol):
             return
         if _closings.should_log(self._address.host):
             _log.warning("MQTT client %s skips a message above its maximum size", self._address)
-        self._link.submit(self._number, Event(kind=Event.CREDIT, reason=Reason.PACKET_TOO_LARGE))
+        self._link.submit(self._number, Event(Event.CREDIT, reason=Reason.PACKET_TOO_LARGE))
         if event.packet_id:
-            self._link.submit(self._number, Event(kind=Event.PUBACK, packet_id=event.packet_id))
+            self._link.submit(self._number, Event(Event.PUBACK, packet_id=event.packet_id))
         self._return_credit()
 
     def _return_credit(self) -> None:
         if self._taken_bytes >= CREDIT_STEP_BYTES and self._link and not self._is_write_paused:
-            self._link.submit(self._number, Event(credit_bytes=self._taken_bytes))
+            self._link.submit(self._number, Event(Event.CREDIT, 0, self._taken_bytes))
             self._taken_bytes = 0
 
     def pause_writing(self) -> None:

@@ -70,6 +70,8 @@ def varint_at(data: bytes | bytearray, at: int) -> tuple[int, int] | None:
         return None
     if data[at] < 0x80:
         return data[at], at + 1
+    if at + 1 < len(data) and data[at + 1] < 0x80:
+        return data[at] & 0x7F | data[at + 1] << 7, at + 2
     value = 0
     for size, byte in enumerate(data[at : at + 4]):
         value |= (byte & 0x7F) << 7 * size

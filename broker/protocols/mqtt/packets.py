@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, cast
 
 from broker.api.refusal import Refusal
-from broker.features.mqtt.events_pb2 import Event, Message
+from broker.features.mqtt.events import Event, Kind
+from broker.features.mqtt.events_pb2 import Connect, Filter, Message
 from broker.features.mqtt.reasons import Reason
 from broker.protocols.mqtt.aliases import BrokerAliases, ClientAliases
 from broker.protocols.mqtt.fields import (
@@ -64,9 +65,11 @@ _OF_CONNECT: Final = (
 )
 _WITH_FLAG: Final = (Event.PUBREL, Event.SUBSCRIBE, Event.UNSUBSCRIBE)
 _ACKNOWLEDGEMENTS: Final = (Event.PUBACK, Event.PUBREC, Event.PUBREL, Event.PUBCOMP)
-_PUBACK: Final = Event.PUBACK << 4
-_PLAIN_PUBACK: Final = bytes([_PUBACK, 2])
-"""The start of a PUBACK that has only a packet id, which is the same in all versions."""
+_PLAIN_STARTS: Final = {
+    kind: bytes([kind << 4 | (2 if kind in _WITH_FLAG else 0), 2]) for kind in _ACKNOWLEDGEMENTS
+}
+"""The start of an acknowledgement that has only a packet id, which is the same in all versions."""
+_PLAIN_KINDS: Final[dict[int, Kind]] = {start[0]: kind for kind, start in _PLAIN_STARTS.items()}
 _RETURN_CODES: Final[dict[int, int]] = {
     Reason.SUCCESS: 0,
     Reason.UNSUPPORTED_VERSION: 1,
@@ -144,8 +147,10 @@ class Codec:
                 Reason.BAD_AUTHENTICATION_METHOD,
                 "enhanced authentication is not supported; use a password or a certificate",
             )
-        event = Event(kind=Event.CONNECT, expiry_s=properties.get(Property.SESSION_EXPIRY, 0))
-        connect, self._has_expiry = event.connect, event.expiry_s > 0
+        event = Event(Event.CONNECT)
+        event.expiry_s = properties.get(Property.SESSION_EXPIRY, 0)
+        event.connect = connect = Connect()
+        self._has_expiry = bool(event.expiry_s)
         connect.client_id, connect.clean_start = data.text(), bool(flags & 2)
         connect.receive_maximum = properties.get(Property.RECEIVE_MAXIMUM, 0xFFFF)
         if self.version != V5 and not connect.clean_start:
@@ -153,7 +158,7 @@ class Codec:
         if flags & 4:
             of_will = self._properties(data, *_OF_WILL)
             connect.will_delay_s = of_will.get(Property.WILL_DELAY, 0)
-            _fill(event.message, data.text(), will_qos, bool(flags & 0x20), of_will)
+            event.message = _message(data.text(), will_qos, bool(flags & 0x20), of_will)
             event.message.payload = data.binary()
         user = data.text() if flags & 0x80 else ""
         password = data.binary().decode(errors="replace") if flags & 0x40 else None
@@ -163,8 +168,8 @@ class Codec:
     def decode(self, first_byte: int, body: bytes) -> Event:
         """Decode any packet after CONNECT."""
         self.aliased_bytes = 0
-        if first_byte == _PUBACK and len(body) == 2 and (packet_id := int.from_bytes(body)):
-            return Event(kind=Event.PUBACK, packet_id=packet_id)
+        if len(body) == 2 and first_byte in _PLAIN_KINDS and (packet_id := int.from_bytes(body)):
+            return Event(_PLAIN_KINDS[first_byte], packet_id)
         kind, flags, data = first_byte >> 4, first_byte & 15, Reader(body)
         if kind == Event.PUBLISH:
             return self._decode_publish(flags, data)
@@ -172,7 +177,7 @@ class Codec:
             flags &= 7  # MQTT 3.1 marks any repeated packet
         if flags != (2 if kind in _WITH_FLAG else 0):
             raise InvalidFrame(f"malformed packet: invalid flags {flags} for type {kind}")
-        event = Event(kind=Event.Kind.ValueType(kind))
+        event = Event(cast("Kind", kind))
         if kind in _ACKNOWLEDGEMENTS:
             event.packet_id = data.packet_id()
             self._decode_reason(event, data, Property.REASON_STRING)
@@ -203,14 +208,14 @@ class Codec:
         if (qos := flags >> 1 & 3) == 3:
             raise InvalidFrame("malformed PUBLISH: invalid QoS 3")
         topic = data.text()
-        event = Event(kind=Event.PUBLISH, packet_id=data.packet_id() if qos else 0)
+        event = Event(Event.PUBLISH, data.packet_id() if qos else 0)
         properties = data.properties(_OF_PUBLISH) if self.version == V5 else {}
         if Property.TOPIC_ALIAS in properties:
             if self._client_aliases is None:
                 self._client_aliases = ClientAliases(self._limits.max_topic_aliases)
             resolved = self._client_aliases.resolve(properties[Property.TOPIC_ALIAS], topic)
             topic, self.aliased_bytes = resolved, 0 if topic else len(resolved.encode())
-        _fill(event.message, topic, qos, bool(flags & 1), properties)
+        event.message = _message(topic, qos, bool(flags & 1), properties)
         event.message.payload = data.rest()
         return event
 
@@ -218,14 +223,15 @@ class Codec:
         event.packet_id, is_adding = data.packet_id(), event.kind == Event.SUBSCRIBE
         properties = self._properties(data, *[Property.SUBSCRIPTION_ID] * is_adding)
         max_filters = max(MAX_FILTERS, self._limits.max_subscriptions)
-        while data or not event.filters:
-            if len(event.filters) == max_filters:
+        event.filters = filters = list[Filter]()
+        while data or not filters:
+            if len(filters) == max_filters:
                 raise Refusal(
                     Reason.QUOTA_EXCEEDED,
                     f"a packet has over {max_filters:,} filters; use several packets, or raise the"
                     " setting mqtt.max_subscriptions",
                 )
-            one = event.filters.add(filter=data.text())
+            filters.append(one := Filter(filter=data.text()))
             if not (is_filter(one.filter) and is_filter(without_share(one.filter))):
                 one.reason = Reason.INVALID_TOPIC_FILTER
             options = data.number(1) if is_adding else 0
@@ -246,8 +252,8 @@ class Codec:
         kind = event.kind
         if kind == Event.PUBLISH:
             return self._encode_publish(event)
-        if kind == Event.PUBACK and not event.reason:
-            return _PLAIN_PUBACK + event.packet_id.to_bytes(2)
+        if kind in _PLAIN_STARTS and not event.reason:
+            return _PLAIN_STARTS[kind] + event.packet_id.to_bytes(2)
         if kind == Event.PINGRESP:
             return _packet(kind << 4, b"")
         if self.version != V5:
@@ -259,8 +265,6 @@ class Codec:
             head = head[2:]
         elif kind in (Event.SUBACK, Event.UNSUBACK):
             head, tail = head[:2], self._reason_codes(event)
-        elif not event.reason:
-            return _packet(_first_byte(kind), head[:2])
         known = encode_properties(properties or {})
         if kind == Event.CONNACK and not event.reason and self._limits.max_topic_aliases:
             known += encode_property(Property.TOPIC_ALIAS_MAXIMUM, self._limits.max_topic_aliases)
@@ -345,8 +349,9 @@ def _check_topic(topic: str) -> None:
         )
 
 
-def _fill(message: Message, topic: str, qos: int, retain: bool, properties: Properties) -> None:
+def _message(topic: str, qos: int, retain: bool, properties: Properties) -> Message:
     _check_topic(topic)
+    message = Message()
     message.topic, message.qos, message.retain = topic, qos, retain
     if properties:
         if Property.RESPONSE_TOPIC in properties:
@@ -356,3 +361,4 @@ def _fill(message: Message, topic: str, qos: int, retain: bool, properties: Prop
         message.user_properties.extend(properties.get(Property.USER, ()))
         forwarded = {name: properties[name] for name in _FORWARDED if name in properties}
         message.properties = encode_properties(forwarded)
+    return message

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from broker.features.mqtt.events_pb2 import Event, Filter
+from broker.features.mqtt.events import Event
+from broker.features.mqtt.events_pb2 import Filter
 from broker.features.mqtt.reasons import Reason
 from magnetar.mqtt_filters import SHARE_PREFIX, is_filter
 
@@ -30,8 +31,7 @@ def add_shared_filters(request: Event) -> set[int]:
             shared.filter, shared.no_local = SHARE_PREFIX + name, False
         filters.append(one)
     if added:
-        request.ClearField("filters")
-        request.filters.extend(filters)
+        request.filters = filters
     return added
 
 

@@ -45,13 +45,16 @@ class Writer:
 
     def values(self, *values: int | str | bytes) -> Writer:
         """Write numbers, texts and blobs, and return this writer."""
+        out = self.out
         for value in values:
-            if not isinstance(value, int):
+            if not value:
+                out.append(0)
+            elif not isinstance(value, int):
                 self.blob(value.encode() if isinstance(value, str) else value)
             elif 0 <= value <= 0x7F:
-                self.out.append(value)
+                out.append(value)
             else:
-                self.out += _varint(value)
+                out += varint(value) if 0 < value < 1 << 21 else _varint(value)
         return self
 
     def ranges(self, ranges: Sequence[tuple[int, int]]) -> Writer:

@@ -414,7 +414,10 @@ class EntryView:
         return self._blobs(flag) if kind == BYTES else self.numbers(flag)
 
     def _bytes(self, flag: int, index: int) -> bytes | None:
-        return self._blobs(flag)[self._place(index)] if self.header.flags & flag else None
+        if not self.header.flags & flag:
+            return None
+        column = self._columns.get(flag) or self._blobs(flag)
+        return column[self._place(index) if self.picked else index]
 
     def _blobs(self, flag: int) -> Sequence[bytes | None]:
         column = self._columns.get(flag)

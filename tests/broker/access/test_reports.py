@@ -10,7 +10,7 @@ import confluent_kafka
 import pytest
 from confluent_kafka import KafkaError, TopicPartition
 
-from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.events import Event
 from broker.protocols.amqp.methods import Method
 from broker.service.monitoring import tenant_usage
 from magnetar import AuthenticationBasic, ConsumerType, InitialPosition

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
-from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.events import Event
 from broker.features.mqtt.reasons import Reason
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Address

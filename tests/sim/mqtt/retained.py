@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.events import Event
 from tests.broker.protocols.mqtt.raw import Raw
 from tests.sim.mqtt.clients import PACKET_IDS, Device, Outgoing, Publisher
 

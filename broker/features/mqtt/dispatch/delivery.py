@@ -9,7 +9,8 @@ from itertools import chain, islice
 from typing import Final
 
 from broker.features.mqtt.context import MqttContext, MqttHost
-from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.events import Event
+from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.messages import OVERHEAD_BYTES, Stored
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.retained.reader import Copy, Postponed, RetainedReader
@@ -78,7 +79,7 @@ class Delivery:
         """The online sessions that have a subscription."""
         self._throttles: dict[MqttSession, DispatchThrottle] = {}
         self._changed: dict[MqttSession, None] = {}
-        self._cache: OrderedDict[int, tuple[Stored | None, int]] = OrderedDict()
+        self._cache: OrderedDict[int, Stored | None] = OrderedDict()
         self._cached_bytes = 0
         self.needs_log: dict[MqttSession, None] = {}
         """The sessions whose next message is not cached, or is not queued because they lag."""
@@ -176,11 +177,16 @@ class Delivery:
 
     def cache(self, ordinal: int, stored: Stored | None) -> None:
         """Cache a message for sending. None means that the log no longer has it."""
-        size_bytes = CACHED_OVERHEAD_BYTES + (stored.message.ByteSize() if stored else 0)
-        self._cached_bytes += size_bytes - self._cache.pop(ordinal, (None, 0))[1]
-        self._cache[ordinal] = stored, size_bytes
+        if ordinal in self._cache:
+            self._uncache(ordinal)
+        self._cache[ordinal] = stored
+        self._cached_bytes += CACHED_OVERHEAD_BYTES + (stored.size_bytes if stored else 0)
         while self._cached_bytes > CACHE_BYTES and len(self._cache) > 1:
-            self._cached_bytes -= self._cache.popitem(last=False)[1][1]
+            self._uncache(next(iter(self._cache)))
+
+    def _uncache(self, ordinal: int) -> None:
+        stored = self._cache.pop(ordinal)
+        self._cached_bytes -= CACHED_OVERHEAD_BYTES + (stored.size_bytes if stored else 0)
 
     def clear_cache(self) -> None:
         self._cache.clear()
@@ -205,7 +211,7 @@ class Delivery:
         elif queued.ordinal not in self._cache:
             raise _NotCached
         else:
-            stored = self._cache[queued.ordinal][0]
+            stored = self._cache[queued.ordinal]
             if stored is None:
                 self._counters.deleted_messages += 1
                 self.dropped(session, Drop.DELETED)
@@ -222,7 +228,7 @@ class Delivery:
             return ""
         if queued.ordinal not in self._cache:
             raise _NotCached
-        stored = self._cache[queued.ordinal][0]
+        stored = self._cache[queued.ordinal]
         return stored.message.topic if stored else ""
 
     # --- sending
@@ -318,6 +324,10 @@ class Delivery:
     def _send_next(self, connection: RemoteConnection, session: MqttSession) -> None:
         queued, packet_id = session.queue[0], 0
         stored = self._content(session, queued)
+        if stored is not None and stored.receivers:
+            stored.receivers -= 1
+            if not stored.receivers:
+                self._uncache(queued.ordinal)
         if session.retained is not None:
             self.reader.live_sent(session)
         if stored is not None and 0 < stored.expires_ms <= self._clock.wall_ms():
@@ -350,29 +360,26 @@ class Delivery:
         stored: Stored,
         packet_id: int,
     ) -> Event:
-        size_bytes = stored.message.ByteSize() + OVERHEAD_BYTES
+        message = stored.message
+        size_bytes = stored.size_bytes + OVERHEAD_BYTES
         connection.unread_bytes += size_bytes
         if packet_id and len(session.in_flight) - len(connection.resend) == 1:
             connection.progress_ms = self._clock.wall_ms()
         traffic = self._store.traffic
-        self._fetcher.count(1, size_bytes - OVERHEAD_BYTES)
+        self._fetcher.count(1, stored.size_bytes)
         traffic.sent += 1
-        traffic.sent_bytes += len(stored.message.payload)
+        traffic.sent_bytes += stored.payload_bytes
         if (throttle := self._throttles[session]).queues:
-            throttle.spend(1, size_bytes - OVERHEAD_BYTES)
-        event = self._journal.send(
-            connection,
-            kind=Event.PUBLISH,
-            packet_id=packet_id,
-            credit_bytes=size_bytes,
-            message=stored.message,
-            identifiers=queued.identifiers,
-            delivery=session.deliveries.get(packet_id),
-        )
-        message = event.message
-        message.qos, message.retain = queued.qos, queued.retain
-        if stored.expires_ms:
-            message.ttl_ms = max(stored.expires_ms - self._clock.wall_ms(), 1)
+            throttle.spend(1, stored.size_bytes)
+        if stored.expires_ms or message.qos != queued.qos or message.retain != queued.retain:
+            message = Message()
+            message.CopyFrom(stored.message)
+            message.qos, message.retain = queued.qos, queued.retain
+            if stored.expires_ms:
+                message.ttl_ms = max(stored.expires_ms - self._clock.wall_ms(), 1)
+        number = session.deliveries.get(packet_id, 0)
+        event = Event(Event.PUBLISH, packet_id, size_bytes, 0, message, queued.identifiers, number)
+        self._journal.send(connection, event)
         return event
 
     def _share_out(self, group: MqttSession) -> None:
@@ -413,20 +420,21 @@ class Delivery:
             if is_known:
                 self._release(connection, session, packet_id)
             else:
-                reason = Reason.PACKET_ID_NOT_FOUND
-                self._journal.send(
-                    connection, kind=Event.PUBREL, packet_id=packet_id, reason=reason
-                )
+                unknown = Event(Event.PUBREL, packet_id, reason=Reason.PACKET_ID_NOT_FOUND)
+                self._journal.send(connection, unknown)
         elif is_known:
             is_kept = session.keeps(session.in_flight[packet_id])
             self._journal.acknowledge(Acknowledged(session.id, packet_id), is_kept)
         if event.credit_bytes:
-            self._journal.send(connection, request=event.request, credit_bytes=event.credit_bytes)
+            self._journal.send(
+                connection, Event(Event.CREDIT, 0, event.credit_bytes, event.request)
+            )
         connection.resend.pop(packet_id, None)
         connection.progress_ms = self._clock.wall_ms()
         self._changed[session] = None
 
     def _release(self, connection: RemoteConnection, session: MqttSession, packet_id: int) -> Event:
         is_kept = session.keeps(session.in_flight[packet_id])
-        self._journal.change(Released(session.id, packet_id), is_kept)
-        return self._journal.send(connection, kind=Event.PUBREL, packet_id=packet_id)
+        self._journal.acknowledge(Released(session.id, packet_id), is_kept)
+        self._journal.send(connection, release := Event(Event.PUBREL, packet_id))
+        return release

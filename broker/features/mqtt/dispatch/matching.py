@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from broker.features.mqtt.events_pb2 import Message
-from broker.features.mqtt.messages import Stored, heading_at, with_content
+from broker.features.mqtt.messages import Stored, heading_at, stored_message, with_content
 from broker.features.mqtt.state.records import PRODUCER_PREFIX, Queued, Subscribed
 from broker.features.mqtt.state.session import MqttSession
 from broker.features.mqtt.state.store import Subscribers
@@ -20,19 +20,19 @@ from magnetar.errors import InvalidArgument, InvalidFrame, NotSupported
 _log = logging.getLogger(__name__)
 
 
-class Found(NamedTuple):
-    """A message of the log, decoded as far as routing needs it."""
+@dataclass(slots=True)
+class Found:
+    """A message of the log that is in memory, because this owner has just written it."""
 
     ordinal: int
     heading: Message
     is_local: bool
     """Whether a client published it here, so that its session id is one of this topic."""
-    view: EntryView
-    batch_index: int
     append_time_ms: int
 
     def stored(self) -> Stored:
-        return with_content(self.heading, self.view, self.batch_index, self.append_time_ms)
+        ttl_ms = self.heading.ttl_ms
+        return stored_message(self.heading, ttl_ms and self.append_time_ms + ttl_ms)
 
     def is_for(self, subscribed: Subscribed) -> bool:
         """Return whether a subscription whose filter matches the topic gets this message."""
@@ -42,9 +42,18 @@ class Found(NamedTuple):
         return self.ordinal >= subscribed.first_ordinal and not is_own
 
 
-def messages_in(
-    topic: str, entries: Iterable[StoredEntry], first: int, end: int
-) -> Iterator[Found]:
+@dataclass(slots=True)
+class Read(Found):
+    """A message that was read from the log, and decoded as far as routing needs it."""
+
+    view: EntryView
+    batch_index: int
+
+    def stored(self) -> Stored:
+        return with_content(self.heading, self.view, self.batch_index, self.append_time_ms)
+
+
+def messages_in(topic: str, entries: Iterable[StoredEntry], first: int, end: int) -> Iterator[Read]:
     """Yield the messages with ordinals in a range. A batch that cannot be decoded is logged."""
     for entry in entries:
         try:
@@ -62,7 +71,7 @@ def messages_in(
         for index in indexes_of(entry.present):
             if first <= (ordinal := entry.first_ordinal + index) < end:
                 heading = heading_at(view, index)
-                yield Found(ordinal, heading, is_local, view, index, entry.append_time_ms)
+                yield Read(ordinal, heading, is_local, entry.append_time_ms, view, index)
 
 
 def copy_for(
@@ -76,17 +85,18 @@ def copy_for(
 
 def matches(matching: list[Subscribers], found: Found) -> dict[MqttSession, Queued]:
     """Return one copy per session, with the highest QoS of its matching subscriptions."""
-    heading, ordinal, copies = found.heading, found.ordinal, dict[MqttSession, Queued]()
+    heading, ordinal = found.heading, found.ordinal
+    copies: dict[MqttSession, Queued] = {}
     qos, retain = heading.qos, heading.retain
     for of_filter in matching:
         for session, one in of_filter.items():
             if (one.no_local or ordinal < one.first_ordinal) and not found.is_for(one):
                 continue
             identifiers = one.identifier.to_bytes(4) if one.identifier else b""
-            copy = Queued(
-                session.id, ordinal, min(qos, one.qos), retain and one.keeps_retain, identifiers
-            )
-            if (other := copies.get(session)) is not None:
+            lower_qos = qos if qos < one.qos else one.qos
+            copy = Queued(session.id, ordinal, lower_qos, retain and one.keeps_retain, identifiers)
+            if session in copies:
+                other = copies[session]
                 copy = copy._replace(
                     qos=max(copy.qos, other.qos),
                     retain=copy.retain or other.retain,

@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Hashable, Iterable
 from typing import Final, NamedTuple
 
-from broker.features.mqtt.dispatch.matching import Found, messages_in
+from broker.features.mqtt.dispatch.matching import Read, messages_in
 from broker.features.mqtt.state.records import Subscribed
 from broker.features.mqtt.state.skipped import Skipped, is_skipped
 from broker.features.mqtt.state.store import MqttStore
@@ -74,7 +74,7 @@ class OwedToSessions:
                 mask |= 1 << found.batch_index
         return mask
 
-    def _is_missed(self, found: Found) -> bool:
+    def _is_missed(self, found: Read) -> bool:
         """Return whether a lagging session will queue this message."""
         for of_filter in self._filters.filters_for(found.heading.topic):
             for session, one in of_filter:
@@ -87,7 +87,7 @@ class OwedToSessions:
                     return True
         return False
 
-    def _is_expired(self, found: Found) -> bool:
+    def _is_expired(self, found: Read) -> bool:
         """Return whether a message has expired. One in flight never does, as it must be resent."""
         ttl_ms = found.view.expires_after_ms(found.batch_index)
         is_over = ttl_ms > 0 and found.append_time_ms + ttl_ms <= self._now_ms

@@ -18,6 +18,7 @@ from broker.features.mqtt.dispatch.deferring import Deferring
 from broker.features.mqtt.dispatch.delivery import Delivery
 from broker.features.mqtt.dispatch.matching import Found, copy_for, matches, messages_in
 from broker.features.mqtt.messages import Stored
+from broker.features.mqtt.publishing.intake import Intake
 from broker.features.mqtt.state.history import Drop
 from broker.features.mqtt.state.journal import Journal
 from broker.features.mqtt.state.records import Lagging, Received, Retained, Skipping
@@ -46,7 +47,9 @@ class Routing:
         context: MqttContext,
         journal: Journal,
         delivery: Delivery,
+        intake: Intake,
     ) -> None:
+        self._intake = intake
         self._name = host.name
         self._fetcher = host.open_fetcher()
         self._loaded_ordinal = 0 if store.was_handed_off else host.log.end_ordinal
@@ -109,12 +112,18 @@ class Routing:
     async def route_next(self) -> bool:
         """Route some messages. Return False if there were none. The caller commits."""
         store, first = self._store, self._store.routed_ordinal
-        entries, end = await self._read(first)
-        if not store.subscribers:
-            entries = [one for one in entries if one.is_extended]
-        open_entries = self._deferring.open_entries(entries)
-        for found in messages_in(self._name, entries, first, end):
-            self._route(found, found.ordinal - found.batch_index in open_entries)
+        if (written := self._intake.written_at(first)) is not None:
+            end = self._fetcher.after_gap(written.end_ordinal)
+            self._deferring.open_entries(())
+            for ordinal, one in enumerate(written.messages, first):
+                self._route(Found(ordinal, one.message, True, written.time_ms), False)
+        else:
+            entries, end = await self._read(first)
+            if not store.subscribers:
+                entries = [one for one in entries if one.is_extended]
+            open_entries = self._deferring.open_entries(entries)
+            for found in messages_in(self._name, entries, first, end):
+                self._route(found, found.ordinal - found.batch_index in open_entries)
         store.routed_ordinal = end
         return end > first
 
@@ -127,7 +136,7 @@ class Routing:
         stored = self._retain(found) if heading.retain else None
         if heading.is_will or heading.packet_id:
             self._note_published(found)
-        is_wanted_now = False
+        receivers = 0
         matching = store.subscribers.filters_for(heading.topic)
         for session, queued in matches(matching, found).items():
             if not queued.qos:
@@ -150,9 +159,11 @@ class Routing:
                 self._deferring.defer(session, queued)
             else:
                 self._delivery.queue(session, queued)
-                is_wanted_now = is_wanted_now or self._delivery.is_online(session)
-        if is_wanted_now:
-            self._delivery.cache(found.ordinal, stored or found.stored())
+                receivers += self._delivery.is_online(session)
+        if receivers:
+            stored = stored or found.stored()
+            stored.receivers = receivers
+            self._delivery.cache(found.ordinal, stored)
 
     def _retain(self, found: Found) -> Stored:
         """Replace or remove the retained message of an MQTT topic. Return the decoded message."""

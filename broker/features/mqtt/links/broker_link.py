@@ -6,7 +6,12 @@ from typing import TYPE_CHECKING, Final
 
 from broker.cluster.links.link_pb2 import Open, Request, Response
 from broker.cluster.links.session import LinkSession
-from broker.features.mqtt.events_pb2 import Event, Events
+from broker.features.mqtt.events import (
+    Event,
+    OwnerEvents,
+    decode_events,
+    disconnect_event,
+)
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.state.journal import RemoteConnection
 from serverlib.runtime.cycles import free_when_unused
@@ -27,12 +32,23 @@ class BrokerLink:
         """The same in all streams of a link, or 0 if its broker cannot resume connections."""
         self.stream = request.mqtt_stream
         self._connections: dict[int, RemoteConnection] = {}
+        session.handle_at_once = self._handle_at_once
 
     async def handle(self, request: Request) -> Response:
         """Handle a request's events. It first waits while too many messages are pending."""
         await self._coordinator.intake.until_room()
+        self._handle_events(decode_events(request.mqtt_events))
+        return Response()
+
+    def _handle_at_once(self, events: Request | list[Event]) -> bool:
+        if isinstance(events, Request) or not self._coordinator.intake.has_room:
+            return False
+        self._handle_events(events)
+        return True
+
+    def _handle_events(self, events: list[Event]) -> None:
         connections, handle = self._connections, self._coordinator.clients.handle
-        for event in Events.FromString(request.mqtt_events).events:
+        for event in events:
             number, kind = event.connection, event.kind
             if kind == Event.CONNECT or kind == Event.RESUME:
                 connections[number] = RemoteConnection(self.send, self.id, number, event.connect)
@@ -40,20 +56,15 @@ class BrokerLink:
                 connections.pop(number) if kind == Event.DISCONNECT else connections[number], event
             )
         self._coordinator.commit()
-        return Response()
 
-    def send(self, events: Events) -> None:
-        parts = [events]
-        if events.ByteSize() > MAX_RESPONSE_BYTES:
-            parts, size_bytes = [Events()], 0
-            for event in events.events:
-                if size_bytes and size_bytes + event.ByteSize() > MAX_RESPONSE_BYTES:
-                    parts.append(Events())
-                    size_bytes = 0
-                size_bytes += event.ByteSize()
-                parts[-1].events.append(event)
-        for part in parts:
-            self.session.respond(Response(mqtt_events=part.SerializeToString()))
+    def send(self, events: list[Event]) -> None:
+        start = size_bytes = 0
+        for at, event in enumerate(() if self.session.is_own else events):
+            size_bytes += event.size_bytes
+            if size_bytes > MAX_RESPONSE_BYTES and at > start:
+                self.session.respond(OwnerEvents(events[start:at]))
+                start, size_bytes = at, event.size_bytes
+        self.session.respond(OwnerEvents(events[start:]))
 
     def close(self) -> None:
         """Suspend the link's connections. Their broker may resume them, or their clients return."""
@@ -62,7 +73,7 @@ class BrokerLink:
         free_when_unused(self)
         if coordinator.is_closed:
             return
-        lost = Event(kind=Event.DISCONNECT, reason=Reason.UNSPECIFIED_ERROR, may_return=True)
+        lost = disconnect_event(Reason.UNSPECIFIED_ERROR, may_return=True)
         for connection in self._connections.values():
             coordinator.clients.handle(connection, lost)
         coordinator.commit()

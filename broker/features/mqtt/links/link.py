@@ -13,14 +13,14 @@ from typing import Final
 from broker.api.refusal import Refusal
 from broker.cluster.links.link import Link, LinkContext
 from broker.cluster.links.link_pb2 import Open, Request, Response
-from broker.features.mqtt.events_pb2 import Event, Events
+from broker.cluster.links.unencoded import Unencoded
+from broker.features.mqtt.events import Event, OwnerEvents, decode_events, encode_events
 from broker.features.mqtt.links.linked_connection import LinkedConnection, MqttClient, State
 from broker.features.mqtt.reasons import Reason
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConnectionFailed, MagnetarError
 
 REQUEST_BYTES: Final = 512 << 10
-EVENT_BYTES: Final = 16
 MAX_PENDING_BYTES: Final = 32 << 20
 
 
@@ -46,7 +46,7 @@ class MqttLink(Link):
         self._connections: dict[int, LinkedConnection] = {}
         self._paused: dict[MqttClient, None] = {}
         self._opened = Waiters()
-        self._events = Events()
+        self._events: list[Event] = []
         self._timer: asyncio.TimerHandle | None = None
         self._was_handed_off = False
         self._last_connection = self._last_stream = self._events_bytes = 0
@@ -93,17 +93,17 @@ class MqttLink(Link):
         if not self._events_bytes:
             asyncio.get_running_loop().call_soon(self._flush)
         event.connection = number
-        self._events.events.append(event)
-        self._events_bytes += event.ByteSize() + EVENT_BYTES
+        self._events.append(event)
+        self._events_bytes += event.size_bytes
         if self._events_bytes >= REQUEST_BYTES:
             self._flush()
 
     def _flush(self) -> None:
         events, size_bytes = self._events, self._events_bytes
-        self._events, self._events_bytes = Events(), 0
-        if size_bytes and self.is_open:
+        self._events, self._events_bytes = [], 0
+        if size_bytes and self.is_open and not self.offer(events):
             self._pending_bytes += size_bytes
-            request = Request(mqtt_events=events.SerializeToString())
+            request = Request(mqtt_events=encode_events(events))
             self.request(request, lambda _response: self._release(size_bytes))
 
     def _release(self, size_bytes: int) -> None:
@@ -141,8 +141,12 @@ class MqttLink(Link):
         self._opened.wake()
 
     def received(self, response: Response) -> None:
+        self.delivered(OwnerEvents(decode_events(response.mqtt_events)))
+
+    def delivered(self, response: Unencoded) -> None:
+        assert isinstance(response, OwnerEvents)
         connections = self._connections
-        for event in Events.FromString(response.mqtt_events).events:
+        for event in response.events:
             if (connection := connections.get(number := event.connection)) is None:
                 if event.kind == Event.HANDED_OFF:
                     self._was_handed_off = True
@@ -162,7 +166,7 @@ class MqttLink(Link):
         """Suspend the connections, and end those that cannot be resumed."""
         was_handed_off, self._was_handed_off = self._was_handed_off, False
         self._pending.clear()
-        self._events, self._events_bytes = Events(), 0
+        self._events, self._events_bytes = [], 0
         for connection in [*self._connections.values()]:
             connection.suspend(was_handed_off)
             if connection.state is State.NOT_RESUMABLE:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final, Protocol
 
-from broker.features.mqtt.events_pb2 import Connect, Event
+from broker.features.mqtt.events import Event, decode_events, encode_events
+from broker.features.mqtt.events_pb2 import Connect
 from broker.features.mqtt.reasons import Reason
 from magnetar.errors import MagnetarError
 
@@ -80,7 +81,7 @@ class LinkedConnection:
         """Note an event of the client. Return True if it is to be sent now."""
         kind, state = event.kind, self.state
         if kind == Event.CONNECT:
-            self._connect = event.SerializeToString()
+            self._connect = encode_events([event])
             return True
         if kind == Event.DISCONNECT:
             self.has_ended = True
@@ -98,18 +99,19 @@ class LinkedConnection:
             if state is State.SUSPENDED:
                 self.held_bytes += event.credit_bytes
                 return False
-        self._note_sent(event, kind)
+        if kind != Event.PUBLISH:
+            self._note_sent(event, kind)
         return True
 
     def _hold(self, event: Event) -> None:
         if event.kind == Event.CREDIT:
-            self._held.setdefault(_CREDIT_KEY, Event()).credit_bytes += event.credit_bytes
+            self._held.setdefault(
+                _CREDIT_KEY, Event(Event.CREDIT)
+            ).credit_bytes += event.credit_bytes
         elif event.packet_id in self._unacknowledged:
             self._held[event.packet_id] = event
 
     def _note_sent(self, event: Event, kind: int) -> None:
-        if kind == Event.PUBLISH:
-            return
         if kind == Event.CREDIT:
             self._unread_bytes -= event.credit_bytes
         elif _ends_delivery(event):
@@ -150,7 +152,7 @@ class LinkedConnection:
                 event.is_duplicate |= is_unknown
                 self.held_bytes += event.credit_bytes
         if credit_bytes and not self.has_ended:
-            self.client.received(Event(credit_bytes=credit_bytes))
+            self.client.received(Event(Event.CREDIT, credit_bytes=credit_bytes))
 
     def first_event(self) -> Event | None:
         """Return the CONNECT or RESUME that opens this connection in a new stream.
@@ -159,22 +161,17 @@ class LinkedConnection:
         """
         if not self._connect:
             return None
-        event = Event.FromString(self._connect)
+        [event] = decode_events(self._connect)
         if self.state is State.CONNECTING:
             event.is_duplicate = True
             return event
         first = event.connect
-        return Event(
-            kind=Event.RESUME,
-            connect=Connect(
-                client_id=first.client_id,
-                receive_maximum=first.receive_maximum,
-                origin=first.origin,
-            ),
-            delivery=self._last_delivery,
-            unacknowledged=self._unacknowledged,
-            credit_bytes=self._unread_bytes,
+        resume = Event(Event.RESUME, credit_bytes=self._unread_bytes, delivery=self._last_delivery)
+        resume.connect = Connect(
+            client_id=first.client_id, receive_maximum=first.receive_maximum, origin=first.origin
         )
+        resume.unacknowledged = [*self._unacknowledged]
+        return resume
 
     def resumed(self) -> list[Event]:
         """Return the events to send, now that an owner has accepted the connection again."""

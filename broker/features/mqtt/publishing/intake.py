@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final, NamedTuple, NoReturn
 
 from broker.features.mqtt.context import MqttContext, MqttHost
@@ -23,14 +24,16 @@ MAX_BATCH_BYTES: Final = 512 << 10
 MAX_PENDING_BYTES: Final = 64 << 20
 
 
-class _Waiting(NamedTuple):
+@dataclass(slots=True)
+class _Waiting:
     message: Message
     size_bytes: int
     on_done: OnDone
 
 
-class _Written(NamedTuple):
+class Written(NamedTuple):
     end_ordinal: int
+    time_ms: int
     messages: list[_Waiting]
     error: MagnetarError | None
 
@@ -49,11 +52,11 @@ class Intake:
         self._context = context
         self._on_written = on_written
         self._waiting: deque[_Waiting] = deque()
-        self._written: deque[_Written] = deque()
+        self._written: deque[Written] = deque()
         self._added, self._has_room = Waiters(), Waiters()
         self._producer: OwnProducer | None = None
         self._is_stopped = self._is_writing = False
-        self._next_sequence_id = self._end_ordinal = self.pending_bytes = 0
+        self._next_sequence_id = self._end_ordinal = self._time_ms = self.pending_bytes = 0
 
     def add(self, message: Message, on_done: OnDone) -> None:
         """Queue a message. `report` later calls `on_done` with the result of its write."""
@@ -71,9 +74,13 @@ class Intake:
         """Stop counting a connection that has ended."""
         self._host.publishing.clients.discard(connection)
 
+    @property
+    def has_room(self) -> bool:
+        """Whether the pending messages are below `MAX_PENDING_BYTES`. After `stop`, it is false."""
+        return self.pending_bytes < MAX_PENDING_BYTES and not self._is_stopped
+
     async def until_room(self) -> None:
-        """Wait until the pending messages are below `MAX_PENDING_BYTES`; after `stop`, forever."""
-        while self.pending_bytes >= MAX_PENDING_BYTES or self._is_stopped:
+        while not self.has_room:
             await self._has_room.wait()
 
     def stop(self) -> None:
@@ -85,10 +92,17 @@ class Intake:
         """Whether each message that may be in the log has been reported."""
         return not (self._is_writing or self._written)
 
+    def written_at(self, ordinal: int) -> Written | None:
+        """Return the stored batch that begins at this ordinal, unless it has been reported."""
+        for one in self._written:
+            if one.error is None and one.end_ordinal - len(one.messages) == ordinal:
+                return one
+        return None
+
     def report(self, routed_ordinal: int) -> None:
         """Call `on_done`, in order, for the messages whose batches lie before this ordinal."""
         while self._written and self._written[0].end_ordinal <= routed_ordinal:
-            _, messages, error = self._written.popleft()
+            _, _, messages, error = self._written.popleft()
             for one in messages:
                 self.pending_bytes -= one.size_bytes
                 one.on_done(error)
@@ -116,7 +130,7 @@ class Intake:
                 if self._host.closing:  # the next owner gets the messages again
                     await asyncio.Event().wait()
             self._is_writing = False
-            self._written.append(_Written(self._end_ordinal, taken, error))
+            self._written.append(Written(self._end_ordinal, self._time_ms, taken, error))
             self._on_written()
 
     async def _store(self, messages: list[Message], size_bytes: int) -> None:
@@ -139,7 +153,8 @@ class Intake:
             return await self._store(messages, size_bytes)
         if self._is_stopped:
             await asyncio.Event().wait()
-        now_ms, self._is_writing = self._context.clock.wall_ms(), True
+        self._time_ms = now_ms = self._context.clock.wall_ms()
+        self._is_writing = True
         batch = encode_messages(messages, session.producer_name, self._next_sequence_id, now_ms)
         self._next_sequence_id += len(messages)
         if error := await producer.store(batch):

@@ -9,7 +9,8 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from broker.features.mqtt.context import MqttContext
-from broker.features.mqtt.events_pb2 import Event, Message
+from broker.features.mqtt.events import Event
+from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.publishing.intake import Intake
 from broker.features.mqtt.publishing.reserved_topics import (
     asks_for_delay,
@@ -124,7 +125,7 @@ class Publishes:
         self._journal.change(Retained(event.message.topic, self._store.routed_ordinal))
         if event.message.qos == 2:
             self._journal.change(Received(session.id, event.packet_id, True), session.is_durable)
-        self._journal.send(connection, **_response_fields(event))
+        self._journal.send(connection, _response_to(event))
 
     def _name_refusal(self, topic: str) -> MagnetarError | None:
         if asks_for_delay(topic) and not self._store.subscribers.filters_for(topic):
@@ -136,9 +137,9 @@ class Publishes:
         if (busy := self.busy.get(client_id)) is None:
             busy = self.busy[client_id] = Busy()
         busy.messages += 1
-        if message.packet_id:
-            busy.repeats[message.packet_id] = []
-        if added_bytes := self._retained_limit.growth_bytes(message):
+        if packet_id := message.packet_id:
+            busy.repeats[packet_id] = []
+        if added_bytes := message.retain and self._retained_limit.growth_bytes(message):
             self._retained_limit.reserve(message.topic, added_bytes)
 
         def routed(error: MagnetarError | None) -> None:
@@ -147,7 +148,7 @@ class Publishes:
             self._counters.refused_messages += error is not None
             busy.messages -= 1
             on_done(error)
-            for respond in busy.repeats.pop(message.packet_id, ()):
+            for respond in busy.repeats.pop(packet_id, ()):
                 respond(error)
             if not busy.messages:
                 del self.busy[client_id]
@@ -163,34 +164,23 @@ class Publishes:
         event: Event,
         error: MagnetarError | None,
     ) -> None:
-        fields = _response_fields(event)
-        if error is None or (event.message.qos == 2 and event.packet_id in session.received):
-            self._journal.send_at_once(connection, **fields)
-        else:
-            reason, problem = reason_of(error), str(error)
-            self._journal.send_at_once(connection, **fields, reason=reason, problem=problem)
+        response = _response_to(event)
+        if error is not None and not (
+            response.kind == Event.PUBREC and event.packet_id in session.received
+        ):
+            response.reason, response.problem = reason_of(error), str(error)
+        self._journal.send_at_once(connection, response)
 
     def release(self, connection: RemoteConnection, session: MqttSession, event: Event) -> None:
         """Handle PUBREL."""
         packet_id = event.packet_id
-        reason = Reason.SUCCESS if event.is_duplicate else Reason.PACKET_ID_NOT_FOUND
+        response = event.response(Event.PUBCOMP)
         if packet_id in session.received:
-            reason = Reason.SUCCESS
-            self._journal.change(Received(session.id, packet_id, False), session.is_durable)
-        self._journal.send(
-            connection,
-            kind=Event.PUBCOMP,
-            packet_id=packet_id,
-            reason=reason,
-            request=event.request,
-            credit_bytes=event.credit_bytes,
-        )
+            self._journal.acknowledge(Received(session.id, packet_id, False), session.is_durable)
+        elif not event.is_duplicate:
+            response.reason = Reason.PACKET_ID_NOT_FOUND
+        self._journal.send(connection, response)
 
 
-def _response_fields(publish: Event) -> dict[str, int]:
-    return {
-        "kind": Event.PUBREC if publish.message.qos == 2 else Event.PUBACK,
-        "packet_id": publish.packet_id,
-        "request": publish.request,
-        "credit_bytes": publish.credit_bytes,
-    }
+def _response_to(publish: Event) -> Event:
+    return publish.response(Event.PUBREC if publish.message.qos == 2 else Event.PUBACK)

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.events_pb2 import Message
-from broker.features.mqtt.messages import Stored
+from broker.features.mqtt.messages import Stored, stored_message
 from broker.features.mqtt.retained.keys import Pattern, after, has_wildcard, key_of
 from broker.features.mqtt.retained.positions import Position, Positions
 from broker.features.mqtt.retained.runs import Row
@@ -287,7 +287,7 @@ class RetainedReader:
 
 
 def _stored(row: Row) -> Stored:
-    return Stored(Message.FromString(row.message), row.expires_ms)
+    return stored_message(Message.FromString(row.message), row.expires_ms)
 
 
 def _was_missed(session: MqttSession, row: Row, qos: int) -> bool:

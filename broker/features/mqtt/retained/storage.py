@@ -189,9 +189,8 @@ class RetainedStorage:
     def _is_flush_due(self) -> bool:
         """Whether the recent changes are large, or have removed most of what the runs have."""
         table = self._table
-        return (
-            table.recent.memory_bytes >= self._shares.flush_bytes
-            or -table.recent.added_messages > table.messages
+        return table.recent.memory_bytes >= self._shares.flush_bytes or (
+            table.recent.added_messages < 0 and -table.recent.added_messages > table.messages
         )
 
     async def _flush(self) -> bool:

@@ -6,20 +6,21 @@ import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from broker.features.mqtt.context import MqttHost
-from broker.features.mqtt.events_pb2 import Connect, Event, Events
-from broker.features.mqtt.state.records import Acknowledged, MqttChange, records_of
+from broker.features.mqtt.events import Event
+from broker.features.mqtt.events_pb2 import Connect
+from broker.features.mqtt.state.records import MqttChange, RepeatableChange, records_of
 from broker.features.mqtt.state.session import MqttSession
 from broker.features.mqtt.state.store import MqttStore
 from magnetar.errors import MagnetarError
 
 ACKNOWLEDGEMENT_DELAY_S: Final = 0.05
 
-Send = Callable[[Events], None]
+Send = Callable[[list[Event]], None]
 """Sends events to one broker."""
-_Outgoing = defaultdict[Send, Events]
+_Outgoing = defaultdict[Send, list[Event]]
 
 
 class RemoteConnection:
@@ -72,11 +73,11 @@ class Journal:
         self._host = host
         self._store = store
         self._changes: list[MqttChange] = []
-        self._acknowledgements = 0
+        self._repeatable = 0
         """How many of the changes may wait for a later commit."""
         self._timer: asyncio.TimerHandle | None = None
-        self._after_changes = _Outgoing(Events)
-        self._at_once = _Outgoing(Events)
+        self._after_changes: _Outgoing = defaultdict(list)
+        self._at_once: _Outgoing = defaultdict(list)
         self._waiting: deque[list[_Outgoing]] = deque()
         """The events behind each write. The credit of the connections bounds them."""
 
@@ -91,13 +92,15 @@ class Journal:
         if is_durable:
             self._changes.append(change)
 
-    def acknowledge(self, change: Acknowledged, is_durable: bool) -> None:
-        """Apply an acknowledgement, but delay its write briefly so that it can join a later one.
+    def acknowledge(self, change: RepeatableChange, is_durable: bool) -> None:
+        """Like `change`, for one that may wait, because repeating it after a snapshot is harmless.
 
-        That is safe because no event depends on it, and repeating it after a snapshot is harmless.
+        It waits for the end of the current write. If no event waits, it waits briefly in any case.
         """
-        self.change(change, is_durable)
-        self._acknowledgements += is_durable
+        self._store.apply(change)
+        if is_durable:
+            self._changes.append(change)
+            self._repeatable += 1
 
     def close(self) -> None:
         """Cancel the timer for the acknowledgements that wait."""
@@ -105,13 +108,15 @@ class Journal:
             self._timer.cancel()
             self._timer = None
 
-    def send(self, connection: RemoteConnection, **fields: Any) -> Event:
+    def send(self, connection: RemoteConnection, event: Event) -> None:
         """Send an event once the changes up to the next commit are durable."""
-        return self._after_changes[connection.send].events.add(connection=connection.id, **fields)
+        event.connection = connection.id
+        self._after_changes[connection.send].append(event)
 
-    def send_at_once(self, connection: RemoteConnection, **fields: Any) -> None:
+    def send_at_once(self, connection: RemoteConnection, event: Event) -> None:
         """Send an event at the next commit, without waiting for a write."""
-        self._at_once[connection.send].events.add(connection=connection.id, **fields)
+        event.connection = connection.id
+        self._at_once[connection.send].append(event)
 
     def commit(self, *, always_write: bool = False) -> None:
         """Write the collected changes, and then send the events that wait for them.
@@ -119,18 +124,19 @@ class Journal:
         With `always_write`, the routed ordinal is written even if nothing has changed.
         """
         if at_once := self._at_once:
-            self._at_once = _Outgoing(Events)
+            self._at_once = defaultdict(list)
             _send(at_once)
-        if len(self._changes) == self._acknowledgements and not (
-            always_write or self._after_changes
-        ):
-            if self._changes and self._timer is None:
-                self._timer = asyncio.get_running_loop().call_later(
-                    ACKNOWLEDGEMENT_DELAY_S, self._write_acknowledgements
-                )
-            return
-        changes, self._changes, self._acknowledgements = self._changes, [], 0
-        outgoing, self._after_changes = self._after_changes, _Outgoing(Events)
+        if len(self._changes) == self._repeatable and not always_write:
+            if not self._after_changes:
+                if self._changes and self._timer is None:
+                    self._timer = asyncio.get_running_loop().call_later(
+                        ACKNOWLEDGEMENT_DELAY_S, self._write_acknowledgements
+                    )
+                return
+            if self._changes and self._waiting:
+                return
+        changes, self._changes, self._repeatable = self._changes, [], 0
+        outgoing, self._after_changes = self._after_changes, defaultdict(list)
         if changes or always_write:
             self._waiting.append([outgoing])
             *first, last = records_of(self._store.routed_ordinal, changes)
@@ -145,7 +151,7 @@ class Journal:
     async def until_durable(self) -> None:
         """Commit, and wait until all changes and the routed ordinal are durable."""
         is_durable = asyncio.Event()
-        self._after_changes[lambda _events: is_durable.set()] = Events()
+        self._after_changes[lambda _events: is_durable.set()] = []
         self.commit(always_write=True)
         await is_durable.wait()
 
@@ -158,6 +164,8 @@ class Journal:
             self._store.durable_ordinal = routed_ordinal
             for outgoing in self._waiting.popleft():
                 _send(outgoing)
+            if self._after_changes:
+                self.commit()
 
 
 def _send(outgoing: _Outgoing) -> None:

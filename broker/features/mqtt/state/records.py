@@ -257,6 +257,9 @@ MqttChange = (
 )
 """The position of each type here is its stored number, so new types go last."""
 
+RepeatableChange = Acknowledged | Released | Received
+"""Applying a list of these a second time changes nothing."""
+
 _TYPES: Final[tuple[Any, ...]] = get_args(MqttChange)
 _NUMBERS: Final = {kind: number for number, kind in enumerate(_TYPES)}
 _BY_TYPE: Final[dict[type, Callable[[Reader], object]]] = {
@@ -280,10 +283,11 @@ class MqttChanged(FeatureRecord):
 
 
 def records_of(routed_ordinal: int, changes: Iterable[MqttChange]) -> list[MqttChanged]:
-    out = Writer(KIND)
+    values: list[int | str | bytes] = []
     for change in changes:
-        out.values(_NUMBERS[type(change)], *change)
-    data = bytes(out.out)
+        values.append(_NUMBERS[type(change)])
+        values += change
+    data = bytes(Writer(KIND).values(*values).out)
     return [
         MqttChanged(
             routed_ordinal, not at, at + PART_BYTES >= len(data), data[at : at + PART_BYTES]

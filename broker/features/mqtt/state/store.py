@@ -141,30 +141,34 @@ class MqttStore:
             self.last_session_id = max(self.last_session_id, change.session)
 
     def _apply_to(self, session: MqttSession, change: MqttChange) -> None:
+        if isinstance(change, Queued):  # `match` is slower, and these come with each message
+            session.queue.append(change)
+            self.queued_messages += 1
+            if change.group and session.opened.offline_ms:
+                self._set_stranded(session, change.group, True)
+        elif isinstance(change, Sent):
+            queued = session.queue.popleft()
+            self.queued_messages -= 1
+            if packet_id := change.packet_id:
+                session.in_flight[packet_id] = queued
+                session.last_packet_id = packet_id
+                session.last_delivery += 1
+                session.deliveries[packet_id] = session.last_delivery
+        elif isinstance(change, Acknowledged):
+            session.in_flight.pop(change.packet_id, None)
+            session.deliveries.pop(change.packet_id, None)
+            session.forget_retained(change.packet_id)
+        elif isinstance(change, Released):
+            session.in_flight[change.packet_id] = None
+            session.forget_retained(change.packet_id)
+        elif isinstance(change, Received):
+            received = session.received
+            (received.add if change.is_stored else received.discard)(change.packet_id)
+        else:
+            self._change_session(session, change)
+
+    def _change_session(self, session: MqttSession, change: MqttChange) -> None:
         match change:
-            case Queued():
-                session.queue.append(change)
-                self.queued_messages += 1
-                if change.group and session.opened.offline_ms:
-                    self._set_stranded(session, change.group, True)
-            case Sent():
-                queued = session.queue.popleft()
-                self.queued_messages -= 1
-                if change.packet_id:
-                    session.in_flight[change.packet_id] = queued
-                    session.last_packet_id = change.packet_id
-                    session.last_delivery += 1
-                    session.deliveries[change.packet_id] = session.last_delivery
-            case Acknowledged():
-                session.in_flight.pop(change.packet_id, None)
-                session.deliveries.pop(change.packet_id, None)
-                session.forget_retained(change.packet_id)
-            case Released():
-                session.in_flight[change.packet_id] = None
-                session.forget_retained(change.packet_id)
-            case Received():
-                received = session.received
-                (received.add if change.is_stored else received.discard)(change.packet_id)
             case Opened():
                 session.opened = change
                 self._update_stranded(session, change.offline_ms != 0)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.events import Event
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt.retained.table import RetainedTable
 from broker.settings import MqttLimits

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from wsproto import ConnectionType, WSConnection, events
 
-from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.events import Event
 from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
 from magnetar.errors import ConnectionFailed

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.events import Event
 from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
 from magnetar import InitialPosition

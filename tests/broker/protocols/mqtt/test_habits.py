@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from broker.api.refusal import Refusal
-from broker.features.mqtt.events_pb2 import Event, Message
+from broker.features.mqtt.events import Event
+from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt.links.linked_connection import LinkedConnection
 from broker.protocols.mqtt.aliases import MAX_ALIASED_CHARACTERS
@@ -32,7 +33,7 @@ def codec_for(limits: MqttLimits | None = None, **properties) -> Codec:
 
 def sent(codec: Codec, topic: str, payload: bytes = b"") -> tuple[str, int | None] | None:
     """Return the topic and the alias of a PUBLISH, or None if it is too large to be sent."""
-    packet = codec.encode(Event(kind=Event.PUBLISH, message=Message(topic=topic, payload=payload)))
+    packet = codec.encode(Event(Event.PUBLISH, message=Message(topic=topic, payload=payload)))
     data = Reader(packet[1:])
     data.varint()
     fits = len(packet) <= codec.max_packet_bytes
@@ -102,7 +103,7 @@ async def test_an_alias_counts_with_the_size_of_its_topic(cluster, monkeypatch):
     submit = LinkedConnection.submit
 
     def measured(connection, event):
-        sizes.append(sum(one.ByteSize() for one in connection._requests.values()))
+        sizes.append(sum(one.message.ByteSize() for one in connection._requests.values()))
         return submit(connection, event)
 
     monkeypatch.setattr(LinkedConnection, "submit", measured)

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from broker.features.mqtt.events_pb2 import Event, Message
+from broker.features.mqtt.events import Event
+from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.state.topic_tree import TopicTree
 from broker.protocols.mqtt.fields import varint_at
 from broker.protocols.mqtt.packets import Codec
@@ -76,9 +77,10 @@ def test_a_message_survives_the_codec(topic, payload, qos, names, ttl_s):
         Message(topic=topic, payload=payload, qos=qos, ttl_ms=1000 * ttl_s),
     )
     message.user_properties.extend(names * 2)
-    codec.version, event = 5, Event(kind=Event.PUBLISH, packet_id=qos and 9, message=message)
+    codec.version, event = 5, Event(Event.PUBLISH, packet_id=qos and 9, message=message)
 
     data = codec.encode(event)
 
     size, start = varint_at(data, 1)
-    assert (len(data), codec.decode(data[0], data[start:])) == (start + size, event)
+    assert len(data) == start + size
+    assert vars(codec.decode(data[0], data[start:])) == vars(event)

@@ -11,7 +11,7 @@ from itertools import cycle
 import pytest
 from paho.mqtt import client as paho
 
-from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.events import Event
 from magnetar.runtime.network import Address
 from tests.broker.protocols.mqtt.raw import PERSISTENT, WAIT_S, Closed, Will, connected, packet
 from tests.broker.protocols.pulsar.cluster import running_cluster

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.events import Event
 from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
 from magnetar.errors import NotOwner, TopicNotFound
