@@ -84,18 +84,18 @@ async def test_what_was_delivered_cannot_be_cancelled() -> None:
     "place",
     [
         SchedulePlace(99, 0, 0),
-        SchedulePlace(2, 7, 0),
-        SchedulePlace(2, 0, 3),
+        SchedulePlace(1, 7, 0),
+        SchedulePlace(1, 0, 3),
         SchedulePlace(0, -1, 0),
         SchedulePlace(2**63, 0, 0),
-        SchedulePlace(2, 0, -1),
+        SchedulePlace(1, 0, -1),
     ],
 )
 async def test_an_id_that_never_was_is_unknown(place: SchedulePlace) -> None:
     async with world() as made:
         node = await made.broker()
         first, _, _ = await three(node)
-        assert (first.ledger_id, first.entry_id) == (2, 0)
+        assert (first.ledger_id, first.entry_id) == (1, 0)
         topic = await node.topic()
 
         assert await topic.schedule.cancel([place]) == [UNKNOWN]
