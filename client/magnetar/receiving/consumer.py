@@ -237,7 +237,6 @@ class TopicConsumer(ConsumerLink, Consumer):
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
         policy = policy or self._options.batch_receive_policy or BatchReceivePolicy()
         max_messages = policy.max_num_message or self._queue.full_at
-        self.open_window()
         try:
             await self._wait_for_message(
                 policy.timeout_ms or None, max_messages, policy.max_num_bytes or None

@@ -332,6 +332,8 @@ class ConsumerLink(KeptLink):
                         raise self._end
                     if self._no_more:
                         raise self._end_of_topic_error()
+                    if enough > 1:
+                        self.open_window()  # each time, because a seek may come meanwhile
                     await self._receivers.wait()
         except TimeoutError as error:
             why = f": {self._held_up}" if self._held_up else ""

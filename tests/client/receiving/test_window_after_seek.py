@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
+import magnetar
 from magnetar import BatchReceivePolicy, InitialPosition
 from magnetar.sync import Client
 
@@ -53,3 +56,21 @@ def test_a_window_that_the_application_has_chosen_stays(url: str) -> None:
         reader.seek(InitialPosition.Earliest)
 
         assert reader._reader._queue._window == 500
+
+
+@pytest.mark.parametrize("partitions", [0, 1])
+async def test_a_batch_that_waits_during_a_seek_is_complete(url: str, partitions: int) -> None:
+    async with magnetar.Client(url) as client:
+        await client.admin.topics.create("t", partitions=partitions)
+        producer = await client.create_producer("t", batching_max_allowed_size_in_bytes=10_000)
+        await producer.send_many([bytes(1_000)] * 3 * COUNT)
+        consumer = await client.subscribe("t", "s")
+        for _ in range(2 * COUNT):
+            await consumer.receive(5_000)
+        waiting = asyncio.create_task(consumer.batch_receive(BatchReceivePolicy(2 * COUNT, 0, 0)))
+        await consumer.last_message_ids()
+        assert not waiting.done()
+
+        await consumer.seek(InitialPosition.Earliest)
+
+        assert len(await asyncio.wait_for(waiting, 10)) > COUNT
