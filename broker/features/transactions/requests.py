@@ -63,14 +63,13 @@ class TransactionRequests:
         self._context.membership.check_serving()
         await self._access.check(principal, operation, resource)
 
-    async def begin(self, principal: Principal, topic: str, timeout_ms: int) -> TransactionHandle:
-        """Begin a transaction whose coordinator is in the namespace of this topic."""
-        return (await self.begin_and_add(principal, topic, timeout_ms, ()))[0]
-
     async def begin_and_add(
         self, principal: Principal, topic: str, timeout_ms: int, topics: Sequence[str]
     ) -> tuple[TransactionHandle, bool]:
-        """Like `begin`. Also return whether it has added `topics`. If not, call `add` for them."""
+        """Begin a transaction whose coordinator is in the namespace of `topic`.
+
+        Also return whether it has added `topics`. If not, call `add` for them.
+        """
         resource = Resource.of(TopicName.parse(topic))
         await self._authorize(principal, LOOKUP, resource)
         names = await self._participants(principal, topics)

@@ -27,7 +27,7 @@ class Transaction:
         requests = node.broker.transactions
         for topic in (topics := topics or (TOPIC,)):
             await node.broker.lookup(SYSTEM, topic)
-        handle = await requests.begin(SYSTEM, topics[0], timeout_ms)
+        handle, _ = await requests.begin_and_add(SYSTEM, topics[0], timeout_ms, ())
         await requests.add(SYSTEM, handle, topics)
         return cls(node, handle)
 

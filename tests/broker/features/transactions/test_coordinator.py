@@ -176,7 +176,7 @@ async def test_bad_requests_change_nothing(made):
 
     for timeout_ms, setting in ((0, "max_timeout_ms"), (10**9, "max_timeout_ms"), (1, "max_open")):
         with pytest.raises(InvalidArgument, match=setting):
-            await requests.begin(SYSTEM, TOPIC, timeout_ms)
+            await requests.begin_and_add(SYSTEM, TOPIC, timeout_ms, ())
     for topic, error in {
         "missing": TopicNotFound,
         "non-persistent://public/default/t": NotSupported,
