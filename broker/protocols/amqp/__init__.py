@@ -8,6 +8,7 @@
 - `declarations`: the methods for exchanges, queues and bindings.
 - `publishing`: assembles and routes messages, and confirms them.
 - `consuming`: consumers, prefetch limits and acknowledgements.
+- `pending_outcomes`: the queues that a commit or a close has to wait for.
 - `methods`: the frames, without I/O.
 - `errors`: reply codes.
 """

@@ -25,6 +25,7 @@ from broker.protocols.amqp.methods import (
     peek_acks,
     peek_publishes,
 )
+from broker.protocols.amqp.pending_outcomes import PendingOutcomes
 from broker.protocols.handler import HandlerContext
 from broker.protocols.tcp_port import OpenConnection, ReadBuffer
 from magnetar.errors import MagnetarError
@@ -62,6 +63,7 @@ class AmqpConnection(asyncio.Protocol):
         self._context = context
         self._connections = connections
         self._channels: dict[int, Channel] = {}
+        self._of_failed_channels = PendingOutcomes()
         self._is_lost = self._is_open = False
         self._silent_beats = 0
         self._failure: MagnetarError | None = None
@@ -355,7 +357,7 @@ class AmqpConnection(asyncio.Protocol):
                 client.send(number, Method.CHANNEL_CLOSE_OK)
             case Method.CHANNEL_CLOSE_OK:
                 if channel is not None and channel.is_closing:
-                    del self._channels[number]
+                    self._of_failed_channels.add_all(self._channels.pop(number).consuming.pending)
             case _:
                 return False
         return True
@@ -368,6 +370,7 @@ class AmqpConnection(asyncio.Protocol):
             for channel in [*self._channels.values()]:
                 await channel.finish()
             async with client.requests.in_time():
+                await self._of_failed_channels.stored()
                 await asyncio.gather(*self._release())
             if self._failure is None:
                 client.send(0, Method.CONNECTION_CLOSE_OK)

@@ -25,6 +25,7 @@ from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.declarations import Declarations
 from broker.protocols.amqp.errors import Code
 from broker.protocols.amqp.methods import Method
+from broker.protocols.amqp.pending_outcomes import PendingOutcomes
 from broker.protocols.amqp.publishing import Publishing
 from magnetar.abridge import quoted
 from magnetar.errors import AlreadyClosed, ConsumerBusy, InvalidArgument, MagnetarError
@@ -131,8 +132,7 @@ class Consuming:
         self.shared_prefetch = self.unacknowledged = 0
         self._cancellations: list[str] | None = None
         self.transaction: list[tuple[int, _Delivery, Kind]] | None = None
-        self._receivers: dict[Receiver, None] = {}
-        """Those that may have outcomes of this channel which are not durable yet."""
+        self.pending = PendingOutcomes()
         self._reply_tag: str | None = None
         self._is_closed = False
         self._clock = client.broker.clock
@@ -316,6 +316,7 @@ class Consuming:
         self._last_tag += count
         if no_ack:
             receiver.settle(held, ACKNOWLEDGE)
+            self.pending.add(receiver)
             return first_tag
         sent = _Sent(receiver, consumer, self._clock.monotonic_s())
         for tag, one in enumerate(held, first_tag):
@@ -409,9 +410,7 @@ class Consuming:
             receiver.settle(held, kind)
             if left := self._sources.pop(receiver) - len(held):
                 self._sources[receiver] = left
-            if receiver not in self._receivers:
-                self._receivers = {one: None for one in self._receivers if one.is_settling}
-                self._receivers[receiver] = None
+            self.pending.add(receiver)
             if (consumer := sent.consumer) is not None:
                 consumer.unacknowledged -= len(held)
                 self.unacknowledged -= len(held)
@@ -419,10 +418,8 @@ class Consuming:
         self.offer(None if self.shared_prefetch else freed)
 
     async def _settled(self) -> None:
-        receivers, self._receivers = self._receivers, {}
         async with self.client.requests.in_time():
-            for receiver in receivers:
-                await receiver.settled()
+            await self.pending.stored()
 
     async def commit(self) -> None:
         """Apply the transaction's outcomes, and wait until they are durable."""

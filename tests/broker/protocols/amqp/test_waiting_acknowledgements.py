@@ -6,6 +6,7 @@ import pytest
 
 from broker.protocols.amqp.methods import Method
 from tests.broker.protocols.amqp.brokers import cluster, short_leases
+from tests.broker.protocols.amqp.raw import Closed
 
 __all__ = ["cluster", "short_leases"]
 
@@ -40,6 +41,32 @@ async def test_a_close_stores_them(cluster, worker):
     await worker.close()
 
     assert cluster.loaded("q")[1].subscription_named("queue").durable_floor == 2
+
+
+async def test_a_close_stores_those_of_a_channel_that_has_failed(cluster, worker):
+    with pytest.raises(Closed):
+        await worker.count("missing")
+
+    await worker.close()
+
+    assert cluster.loaded("q")[1].subscription_named("queue").durable_floor == 2
+
+
+@pytest.mark.parametrize("uses_get", [False, True])
+@pytest.mark.parametrize("closes_channel", [False, True])
+async def test_a_close_stores_automatic_acknowledgements(cluster, uses_get, closes_channel):
+    client = await cluster.client(await cluster.add())
+    await client.declare("q")
+    await client.publish("q", *BODIES)
+    if uses_get:
+        assert await client.drained("q") == BODIES
+    else:
+        await client.consume("q", no_ack=True)
+        assert await client.bodies(4) == BODIES
+
+    await (client.call(Method.CHANNEL_CLOSE, 200, "", 0, 0) if closes_channel else client.close())
+
+    assert cluster.loaded("q")[1].subscription_named("queue").durable_floor == 4
 
 
 @pytest.mark.parametrize("how", ["unload", "abandon"])
