@@ -23,7 +23,7 @@ _NO_CONNECT: Final = Connect()
 
 
 class Event:
-    """A packet, or a notice between brokers. Events share their messages, so change none."""
+    """A packet, or a notice between brokers. Deliveries share their messages, so change none."""
 
     CREDIT: Final = pb.Event.CREDIT
     CONNECT: Final = pb.Event.CONNECT
