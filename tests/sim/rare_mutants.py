@@ -18,7 +18,7 @@ TESTS = {
     "collected_copies_are_overtaken": "tests/ledger/test_copy_sender.py"
     "::test_R26_a_bookie_that_becomes_the_fastest_returns_and_keeps_the_order",
     "dead_letter_acknowledged_before_stored": "tests/broker/topic/forwarding"
-    "/test_forwarding_faults.py::test_every_dead_letter_arrives_once_and_in_order[0]",
+    "/test_forwarding_faults.py::test_a_dead_letter_stays_unacknowledged_until_it_is_stored",
     "decommission_does_not_wait": "tests/server/tools/test_tools.py"
     "::test_a_decommission_names_the_topic_whose_only_copy_is_lost",
     "garbage_on_doubt": "tests/bookie/test_garbage.py"

@@ -87,6 +87,30 @@ async def give_all_up(node: Node) -> DeadLetterSource:
     return source
 
 
+async def test_a_dead_letter_stays_unacknowledged_until_it_is_stored(monkeypatch) -> None:
+    is_publishing, may_publish = asyncio.Event(), asyncio.Event()
+    publish = MemoryForwardProducer.publish
+
+    async def held(producer: MemoryForwardProducer, batch: bytes) -> None:
+        is_publishing.set()
+        await may_publish.wait()
+        await publish(producer, batch)
+
+    monkeypatch.setattr(MemoryForwardProducer, "publish", held)
+    async with world() as made:
+        node = await next_owner(made, 1)
+        await (await Publisher.open(node, "p")).publish(*MESSAGES[:4])
+        await DeadLetterSource.open(node)
+
+        source = await give_all_up(node)
+        await eventually(is_publishing.is_set)
+        assert source.subscription.backlog_messages == 4
+
+        may_publish.set()
+        await eventually(lambda: source.subscription.backlog_messages, 0)
+        assert await dead_payloads(node) == MESSAGES[:4]
+
+
 @pytest.mark.parametrize("seed", range(8))
 async def test_every_dead_letter_arrives_once_and_in_order(seed: int) -> None:
     chance = random.Random(f"dead {seed}")
