@@ -15,7 +15,7 @@ from magnetar.schema import AvroSchema, Schema, Undecodable, info_of
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import Delivered
-from magnetar.wire.schemas import schema_message
+from magnetar.wire.schemas import schema_message, schema_of
 
 MAX_KEPT: Final = 100
 
@@ -28,10 +28,8 @@ class WriterSchemas:
 
     def __init__(self, connections: Connections, topic: TopicName, reader: AvroSchema) -> None:
         from magnetar.admin.any_broker import AnyBroker
-        from magnetar.admin.schemas import Schemas
 
         self._transport = AnyBroker(connections, f"{topic.tenant}/{topic.namespace}")
-        self._registry = Schemas(self._transport)
         self._sites = connections.sites
         self._topic = topic.full
         self._reader = reader
@@ -71,13 +69,18 @@ class WriterSchemas:
         return found
 
     async def _decoder(self, version: int, cluster: int) -> Schema:
+        # `admin.schemas` would take 50 ms to import.
+        from magnetar.admin.transport import invoke
+        from magnetar.wire.admin_pb2 import GetSchemaRequest, SchemaReply
+
+        request = GetSchemaRequest(topic=self._topic, version=version)
         try:
-            written = await self._registry.get(self._topic, version)
+            reply = await invoke(self._transport, "GetSchema", request, SchemaReply)
         except ResourceNotFound as error:
             return Undecodable(f"the schema that wrote it is lost: {error}")
         if self._sites.cluster_of(self._topic) != cluster:
             return Undecodable("it is from the cluster before a failover, and will arrive again")
-        return self._reader.for_writer(written.schema)
+        return self._reader.for_writer(schema_of(reply.schema.schema))
 
 
 def _payloads(batch: memoryview, picked: bytes) -> list[bytes]:
