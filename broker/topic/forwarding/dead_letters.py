@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Protocol
 
 from broker.topic.forwarding.batch import Piece
@@ -183,7 +182,7 @@ class TopicDeadLetters:
         topic, target, group = self._host.name, host.dead_letter_target, group_of(subscription)
         labels = DeadLetterLabels(
             topic,
-            _partition_in(topic),
+            TopicName.parse(topic).partition,
             group,
             attempts,
             reason,
@@ -217,7 +216,7 @@ class TopicDeadLetters:
         def pass_on(partition: str, piece: Piece) -> None:
             self._queue_to(subscription, partition).add([piece])
 
-        is_partition = _partition_in(target) >= 0
+        is_partition = TopicName.parse(target).partition >= 0
         queue = self._queues.queue(
             subscription,
             target,
@@ -262,11 +261,6 @@ class TopicDeadLetters:
                 if queue.routes is not None:
                     queue.routes.forget_count()
                 queue.add(pieces)
-
-
-@lru_cache(256)
-def _partition_in(topic: str) -> int:
-    return TopicName.parse(topic).partition
 
 
 def _renew_roles(queue: ForwardQueue, host: DeadLetterSource) -> None:
