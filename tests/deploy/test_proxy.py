@@ -134,6 +134,9 @@ def test_scaling_restarts_no_other_container_and_fails_no_send(host):
         traffic.wait_for_progress()
         assert starts_of_containers(project) == {x for x in at_first if "broker-2" not in x}
 
+    for client in PROGRAMS:  # the page Connect must name no broker that is gone
+        host.run_first_program(client)
+
 
 def test_another_range_of_ports_replaces_only_its_proxy(host):
     project = host.project
