@@ -181,11 +181,11 @@ class AccessControl:
             return replace(principal, is_name_taken=True)
         return principal
 
-    async def end_session(self, principal: Principal, session: Session) -> None:
+    async def end_session(self, role: str, session: Session) -> None:
         """Make all brokers refuse the cookies of a session in the console."""
-        if self._grants_cache is not None and principal.role:
+        if self._grants_cache is not None and role:
             now_s = self._clock.wall_ms() // 1000
-            await self._grants_cache.ended_sessions.end(principal.role, session, now_s)
+            await self._grants_cache.ended_sessions.end(role, session, now_s)
 
     async def in_session(self, principal: Principal, session: Session) -> Principal:
         """Return the principal, or one without a role if it has signed out of this session."""

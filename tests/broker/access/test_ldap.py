@@ -1,12 +1,8 @@
-"""The LDAP provider against OpenLDAP, which here accepts passwords only over TLS."""
+"""The LDAP provider against OpenLDAP."""
 
 from __future__ import annotations
 
-import os
-import shutil
 import socket
-import subprocess
-import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -20,7 +16,6 @@ from magnetar import AuthenticationBasic
 from magnetar.authentication.basic import basic_header
 from magnetar.errors import ConnectionFailed, Unauthorized
 from magnetar.identity import Credentials, Identity
-from server.local.ports import free_port
 from tests.broker.access.guarded import (
     ORDERS,
     QUICK,
@@ -32,74 +27,17 @@ from tests.broker.access.guarded import (
     prepare,
 )
 from tests.certificates import Authority
+from tests.ldap_directory import PASSWORD, running_directory
 from tests.programs import needs
 from tests.support.cluster import InProcessCluster
 
-SLAPD = shutil.which("slapd", path=f"{os.environ['PATH']}:/usr/sbin")
 pytestmark = [pytest.mark.slow, needs("slapd")]
-
-PASSWORD = "sésame²"
-USERS = {"alice": "cn=Jörg\\, Alice (ops),o=shop", "root": "cn=root,o=shop"}
-CONFIGURATION = """\
-include /etc/ldap/schema/core.schema
-include /etc/ldap/schema/cosine.schema
-include /etc/ldap/schema/nis.schema
-include /etc/ldap/schema/inetorgperson.schema
-TLSCertificateFile {tls.certificate}
-TLSCertificateKeyFile {tls.key}
-security tls=1
-database ldif
-suffix o=shop
-directory {folder}
-rootdn cn=search,o=shop
-rootpw searching
-access to * by anonymous auth
-"""
-ENTRIES = "\n\n".join(
-    [
-        "dn: o=shop\nobjectClass: organization",
-        *(
-            f"dn: {dn}\nobjectClass: inetOrgPerson\nsn: x\nuid: {uid}\nuserPassword: {PASSWORD}"
-            for uid, dn in USERS.items()
-        ),
-        f"dn: cn=Shop Admins,o=shop\nobjectClass: groupOfNames\nmember: {USERS['alice']}",
-        f"dn: cn=C# Devs,o=shop\nobjectClass: groupOfNames\nmember: {USERS['alice']}",
-        "dn: cn=unix,o=shop\nobjectClass: posixGroup\ngidNumber: 1\nmemberUid: alice\n",
-    ]
-)
 
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Iterator[LdapSettings]:
-    authority, configuration = Authority(tmp_path), tmp_path / "slapd.conf"
-    configuration.write_text(
-        CONFIGURATION.format(tls=authority.issue("slapd", ("127.0.0.1",)), folder=tmp_path)
-    )
-    (tmp_path / "password").write_text("searching\n")
-    subprocess.run([SLAPD, "-T", "add", "-f", configuration], input=ENTRIES.encode(), check=True)
-    port = free_port()
-    urls = (f"ldap://127.0.0.1:{free_port()}", f"ldaps://127.0.0.1:{port}")
-    with subprocess.Popen([SLAPD, "-d", "0", "-f", configuration, "-h", " ".join(urls)]) as slapd:
-        try:
-            while not listens(port):
-                assert slapd.poll() is None
-                time.sleep(0.02)
-            yield LdapSettings(
-                urls,
-                "o=shop",
-                "UID",
-                "cn=search,o=shop",
-                str(tmp_path / "password"),
-                ("boss=CN=shop admins, O=shop", "unix=cn=unix,o=shop", "gone=cn=gone,o=shop"),
-                authority.path,
-            )
-        finally:
-            slapd.kill()
-
-
-def listens(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
+    with running_directory(tmp_path) as settings:
+        yield settings
 
 
 async def identify(settings: LdapSettings, name: str = "alice", **changes: Any) -> Identity | None:

@@ -58,7 +58,13 @@ from broker.protocols.http.statuses import status_of
 from broker.service.administration import operations as ops
 from broker.service.administration.operations import AdministrationApi
 from broker.service.administration.requests import AuditEntry
-from magnetar.errors import InvalidArgument, MagnetarError, ResourceInUse, Unauthorized
+from magnetar.errors import (
+    ConnectionFailed,
+    InvalidArgument,
+    MagnetarError,
+    ResourceInUse,
+    Unauthorized,
+)
 from metadata.cluster import ClusterKeys
 from metadata.levels import ENDED_SESSIONS
 
@@ -107,6 +113,7 @@ SIGN_IN: Final = "sign-in"
 SIGN_OUT: Final = "sign-out"
 FROM_SCRIPT: Final = "X-Requested-With"
 """Marks the requests of the console's script. They get the next address instead of a redirect."""
+_UNCHECKED: Final = Principal("", problem="the credentials could not be checked")
 
 _log = logging.getLogger(__name__)
 
@@ -151,22 +158,18 @@ class _Request:
         self._session = session
         self._templates = templates
         self._query = decoded_query(request.query)
-        self._principal = Principal("")
+        self._principal = _UNCHECKED
         self._is_superuser = False
         self._is_from_script = FROM_SCRIPT in request.headers
 
     async def serve(self, name: str) -> web.Response:
         is_post = self._request.method == "POST"
         try:
-            self._principal = await principal_of(
-                self._broker.access, self._request, self._session.authorization
-            )
-            if (session := self._session.current) is not None:
-                self._principal = await self._broker.access.in_session(self._principal, session)
-            with suppress(LoginOutdated):  # it can still sign in
-                self._is_superuser = await self._broker.access.allows(
-                    self._principal, "policies.get", Resource()
-                )
+            try:
+                await self._authenticate()
+            except ConnectionFailed:
+                if name not in (SIGN_IN, SIGN_OUT):  # these lead away from a provider that is down
+                    raise
             if is_post and (name in ACTIONS or name in (SIGN_IN, SIGN_OUT)):
                 return await self._post(name, await self._form(ACTIONS.get(name)))
             if self._request.method in ("GET", "HEAD"):
@@ -195,6 +198,15 @@ class _Request:
         except Exception:
             _log.exception("the console's page %r failed", name)
             return self._error(500, "this page failed; see the broker's log")
+
+    async def _authenticate(self) -> None:
+        access = self._broker.access
+        principal = await principal_of(access, self._request, self._session.authorization)
+        if (session := self._session.current) is not None:
+            principal = await access.in_session(principal, session)
+        self._principal = principal
+        with suppress(LoginOutdated):  # it can still sign in
+            self._is_superuser = await access.allows(principal, "policies.get", Resource())
 
     async def _show(self, page: Page) -> web.Response:
         resource = await self._resource(page)
@@ -299,7 +311,7 @@ class _Request:
             raise NotPermitted(str(error)) from None
         if principal.problem:  # access control only logs
             raise NotPermitted(principal.problem)
-        self._session.sign_in(header)
+        self._session.sign_in(header, principal.role)
         page, _, query = self._query.get("next", "").partition("?")
         return self._redirect(url(page, **_fields(query)) if page in PAGES else url(""))
 
@@ -307,7 +319,8 @@ class _Request:
         self._session.sign_out()
         session = self._session.current
         if session is not None and self._broker.format_level() >= ENDED_SESSIONS:
-            await self._broker.access.end_session(self._principal, session)
+            role = self._session.role if self._principal is _UNCHECKED else self._principal.role
+            await self._broker.access.end_session(role, session)
         return self._redirect(SIGN_IN)
 
     def _redirect(self, target: str) -> web.Response:

@@ -48,6 +48,11 @@ class SessionCookies:
         return self._open("session", self._sealed_session(), SESSION_S)
 
     @property
+    def role(self) -> str:
+        """The role that has signed in. It serves only to sign out while its provider is down."""
+        return self._open("role", self._get("role"), SESSION_S)
+
+    @property
     def current(self) -> Session | None:
         """The session of `authorization`, if there is one."""
         if not self.authorization:
@@ -59,7 +64,7 @@ class SessionCookies:
     def _sealed_session(self) -> str:
         return "".join(self._get(f"session-{number}") for number in range(MAX_COOKIES))
 
-    def sign_in(self, authorization: str) -> None:
+    def sign_in(self, authorization: str, role: str) -> None:
         """Start a session. Raises InvalidArgument if the credentials do not fit into cookies."""
         sealed = self._seal("session", authorization)
         if len(sealed) > MAX_COOKIES * COOKIE_CHARACTERS:
@@ -67,9 +72,11 @@ class SessionCookies:
                 "the token is too long for a browser's cookies; get a token with fewer claims"
             )
         self._set_session(sealed)
+        self._changes["role"] = self._seal("role", role)
 
     def sign_out(self) -> None:
         self._set_session("")
+        self._changes["role"] = ""
 
     def _set_session(self, sealed: str) -> None:
         for number in range(MAX_COOKIES):

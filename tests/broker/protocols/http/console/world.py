@@ -20,6 +20,7 @@ from broker.api.requests import SYSTEM
 from broker.features.groups.api import Caller, Commit
 from broker.node import BrokerNode
 from broker.protocols.http.console.page import url
+from broker.settings import AccessSettings
 from magnetar import AuthenticationToken, Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.errors import NotOwner
 from magnetar.topic import TopicName
@@ -185,11 +186,12 @@ async def in_process(
     folder: Path,
     brokers: Sequence[str] = ("b1", "b2"),
     bookies: Sequence[str] = ("k1", "k2", "k3"),
+    access: AccessSettings | None = None,
     **settings: object,
 ) -> AsyncIterator[World]:
     """Run brokers and bookies in this process."""
     (folder / "users").write_text(f"root:{CHEAP_HASH}\n")
-    access = replace(enforced(folder), users_file=str(folder / "users"))
+    access = access or replace(enforced(folder), users_file=str(folder / "users"))
     async with InProcessCluster(bookies=bookies) as made, AsyncExitStack() as stack:
         nodes = [
             await stack.enter_async_context(made.broker(name, access=access, **settings))
