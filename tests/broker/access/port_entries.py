@@ -506,7 +506,7 @@ _ACTIONS = {
     "offload-topic|delete-topic": sample(query=_TOPIC, needs="billing"),
     "reset": sample({"to": "earliest"}, query=_BILLING),
     "skip": sample({"messages": "1"}, query=_BILLING),
-    "delete-subscription": sample(query=_BILLING),
+    "clear-backlog|delete-subscription": sample(query=_BILLING),
     "reset-group": sample(
         {"changes": '[["parts",0,$created_ms,1,0,0,0,0]]'}, query=f"{_NAMESPACE}&name=readers"
     ),

@@ -12,7 +12,7 @@ from magnetar.admin import sync
 from magnetar.admin.backlog_values import DiscardPreview
 from magnetar.admin.resource_document import Plan, Remark
 from magnetar.admin.topic_values import GroupStats, TopicStats
-from magnetar.cli.admin import policy_discards
+from magnetar.cli.admin import policy_discards, subscriptions
 from magnetar.errors import (
     ConnectionFailed,
     CorruptRecord,
@@ -331,3 +331,22 @@ def test_the_default_list_of_topics_names_other_namespaces(client, shell):
         "no topics in public/default; there are topics in public/shop, so"
     )
     assert shell.run("topics list public/empty").stderr == "no topics in public/empty\n"
+
+
+def test_an_expiry_spares_what_reaches_the_age_during_its_question(orders, shell, monkeypatch):
+    times_ms = [1_800_000_000_000]
+
+    def answer_a_minute_later(_yes, what, *_, **__):
+        assert "from before 2027-01-15 08:00:00" in what
+        times_ms.append(times_ms[0] + 60_000)
+
+    monkeypatch.setattr(subscriptions, "now_ms", lambda: times_ms[-1], raising=False)
+    monkeypatch.setattr(subscriptions, "confirm_discard", answer_a_minute_later)
+
+    assert shell.json("subscriptions expire orders billing 0s") == {"messages": 0}
+    assert backlog(orders) == 8
+
+
+def test_the_question_of_a_seek_names_its_target(orders, shell):
+    assert " UTC, which discards" in str(shell.error("subscriptions seek orders billing 1h"))
+    assert "before you confirm" in str(shell.error("subscriptions seek orders billing latest"))

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
+from typing import Final
 
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument
 from magnetar.quantity import span_or_none_ms
+
+_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_MILLISECOND: Final = timedelta(milliseconds=1)
+_LAST_MS: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _MILLISECOND
 
 
 def number(value: float) -> str:
@@ -23,18 +28,25 @@ def time(time_ms: int) -> str:
         return f"{time_ms} ms"
 
 
+def exact_time(time_ms: int) -> str:
+    """Return the text that `parse_time` reads as this time."""
+    return (_EPOCH + min(time_ms, _LAST_MS) * _MILLISECOND).isoformat()
+
+
 def parse_time(text: str, now_ms: int, *, ahead: bool = False) -> int:
-    """Parse a date and time, or a duration before now. With `ahead`, a duration is after now.
+    """Parse `now`, a date and time, or a duration before now, or with `ahead` after now.
 
     Returns milliseconds since the epoch, or 0 for an empty text. Raises InvalidArgument.
     """
     if not text:
         return 0
+    if text.lower() == "now":
+        return now_ms
     if (span_ms := span_or_none_ms(text)) is not None:
         return min(max(now_ms + (span_ms if ahead else -span_ms), 1), 1 << 62)
     try:
         found = datetime.fromisoformat(text.removesuffix("UTC").strip())
-        return max(int(found.replace(tzinfo=found.tzinfo or UTC).timestamp() * 1000), 1)
+        return max((found.replace(tzinfo=found.tzinfo or UTC) - _EPOCH) // _MILLISECOND, 1)
     except ValueError, OverflowError:
         raise InvalidArgument(
             f"invalid time {quoted(text)}; write a duration such as 30m, or a time in UTC such as"

@@ -27,6 +27,9 @@ SUBSCRIPTION: Final = ("topic", "subscription")
 ENCODED: Final = "encoded-"
 """The prefix of a query parameter whose value is percent-encoded twice."""
 
+LATER_MESSAGES: Final = "Messages that arrive before you confirm are discarded too."
+"""Ends the question of an action that reaches to the end of a topic, wherever that is by then."""
+
 Values = dict[str, Any]
 """The variables of a template."""
 
@@ -132,6 +135,8 @@ class Question(NamedTuple):
     title: str
     text: str
     button: str
+    settled: Mapping[str, str] = {}
+    """Fields for the confirmed action, which fix what would move, such as the time of an age."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -285,8 +285,8 @@ class _Request:
             async with request(audit=None) as api:
                 question = await action.ask(call_with(api))
             if question is not None:
-                target = url(name, **self._query)
-                values = {"question": question, "target": target, "fields": urlencode(form)}
+                target, fields = url(name, **self._query), urlencode({**form, **question.settled})
+                values = {"question": question, "target": target, "fields": fields}
                 return self._render("confirm", values)
         shown = {key: text for key, text in form.items() if key not in action.private_fields}
         entry = AuditEntry(f"console {url(name, **self._query)}", urlencode(shown))

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from magnetar.admin.topic_values import SubscriptionStats, TopicStats
 
 SHOWN_LINES: Final = 20
+WITH_LATER: Final = "including what arrives before you confirm"
+"""Describes a command that reaches to the end of a topic, wherever that is by then."""
 
 
 @dataclass(frozen=True, slots=True)

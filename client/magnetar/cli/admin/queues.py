@@ -11,6 +11,7 @@ from magnetar.admin.exchange_values import QueueDefaults, QueueList, QueuePolicy
 from magnetar.admin.pages import MAX_LIMIT, MAX_OFFSET, PageRequest
 from magnetar.cli.admin.arguments import Arguments, NamespaceOption, Yes, administration
 from magnetar.cli.admin.discards import (
+    WITH_LATER,
     confirm_discard,
     confirm_losses,
 )
@@ -184,7 +185,7 @@ def purge(
     with administration(url) as admin:
         confirm_discard(
             yes,
-            f"deletes the waiting messages of {queue}",
+            f"deletes the waiting messages of {queue}, {WITH_LATER}",
             queue,
             lambda: admin.queues.get(queue, namespace=namespace).messages,
         )

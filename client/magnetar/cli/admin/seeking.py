@@ -40,6 +40,11 @@ class Seek:
     place: Where
     member: str
 
+    @property
+    def is_to_end(self) -> bool:
+        is_future = isinstance(self.place, int) and self.place > now_ms()
+        return is_future or self.place is InitialPosition.Latest
+
     def preview(self, *, no_discard: bool) -> SeekEffect:
         """Count the effect. With `no_discard`, raise an error unless it discards nothing."""
         try:
@@ -67,8 +72,7 @@ class Seek:
                 f"--no-discard refuses this seek: it discards {effect.discarded} of the backlog;"
                 " seek to an earlier position, or let the consumers catch up first"
             )
-        is_future = isinstance(self.place, int) and self.place > now_ms()
-        if is_future or self.place is InitialPosition.Latest:
+        if self.is_to_end:
             raise InvalidArgument(
                 "--no-discard refuses this seek: it discards the messages that arrive meanwhile;"
                 " seek to a position in the past"
@@ -93,6 +97,8 @@ class Seek:
                 sentences.append(f"the topic stores no messages; {_RETENTION}")
             elif stored == after:
                 sentences.append("these are all messages that the topic still stores")
+                if effect.repeated == 0:
+                    sentences.append(_RETENTION)
         return sentences
 
 

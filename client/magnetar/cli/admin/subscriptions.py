@@ -19,6 +19,7 @@ from magnetar.cli.admin.arguments import (
     creating,
 )
 from magnetar.cli.admin.discards import (
+    WITH_LATER,
     backlog_of,
     confirm_discard,
     count,
@@ -29,6 +30,7 @@ from magnetar.cli.admin.messages import show
 from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.admin.seeking import Seek
 from magnetar.cli.admin.topic_report import report_subscription
+from magnetar.cli.connected import now_ms
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
 from magnetar.cli.parsing.places import WHERE, resolved, where
@@ -41,6 +43,7 @@ from magnetar.cli.printing import (
     report_change,
     table,
     warn_if_stopped_early,
+    when,
 )
 from magnetar.errors import MagnetarError
 from magnetar.quantity import SPAN_EXAMPLES
@@ -296,7 +299,7 @@ def clear_backlog(
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Skip the whole backlog."""
-    what = f"skips the whole backlog of {_named(topic, subscription, member)}"
+    what = f"skips the whole backlog of {_named(topic, subscription, member)}, {WITH_LATER}"
     with administration(url) as admin:
         _confirm_skipping(admin, yes, what, topic, subscription, member=member)
         _print_skipped(
@@ -330,12 +333,15 @@ def expire(
     magnetar admin subscriptions expire orders billing 7d --yes
     """
     oldest_ms = age_ms(older_than)
-    unit = " ms" if older_than.isdigit() else ""
-    what = f"skips messages of {_named(topic, subscription, member)} older than {older_than}{unit}"
+    until = when(max(now_ms() - oldest_ms, 1))
+    what = f"skips the messages of {_named(topic, subscription, member)} from before {until}"
     with administration(url) as admin:
+        asked_ms = now_ms()
         _confirm_skipping(
             admin, yes, what, topic, subscription, member=member, older_than_ms=oldest_ms
         )
+        if not yes:  # messages that have reached the age since were not in the question
+            oldest_ms += max(now_ms() - asked_ms, 0)
         _print_skipped(
             admin.subscriptions.expire(topic, subscription, oldest_ms, member=member or None),
             output,
@@ -370,12 +376,14 @@ def seek(
     magnetar admin subscriptions seek clicks-partition-2 billing offset:40 --yes
     """
     wanted = where(position)
-    what = f"{_named(topic, subscription, member)} to {position}"
+    target = (isinstance(wanted, int) and when(wanted)) or position
+    what = f"{_named(topic, subscription, member)} to {target}"
     with administration(url) as admin:
         planned = Seek(admin, topic, subscription, resolved(admin, topic, wanted), member)
         effect = planned.preview(no_discard=no_discard)
         if not yes:
-            confirm(yes, f"moves {what}, which {effect}", subscription)
+            later = ", past what arrives before you confirm" * planned.is_to_end
+            confirm(yes, f"moves {what}{later}, which {effect}", subscription)
             effect = planned.preview(no_discard=no_discard)  # the answer may have taken long
         effects = planned.make(effect)
     moved = f"moved {what}"

@@ -11,6 +11,7 @@ import typer
 from magnetar.cli import completion
 from magnetar.cli.admin.arguments import IfNotExists, Yes, administration, confirm, creating
 from magnetar.cli.admin.discards import (
+    WITH_LATER,
     Count,
     confirm_discard,
     count,
@@ -268,7 +269,7 @@ def truncate(
     with administration(url) as admin:
         confirm_discard(
             yes,
-            f"deletes all messages of {topic}",
+            f"deletes all messages of {topic}, {WITH_LATER}",
             topic,
             lambda: stored_in(admin.topics.stats(topic), with_delayed=False),
         )

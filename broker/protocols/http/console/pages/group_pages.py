@@ -23,6 +23,7 @@ from broker.protocols.http.console.page import (
     url,
 )
 from broker.protocols.http.console.pages import topic_charts
+from broker.protocols.http.console.pages.subscription_pages import NOTHING_TO_REPLAY
 from broker.service.administration import operations as ops
 from broker.service.administration.groups.listing import COLUMNS
 from broker.service.administration.groups.values import OFFSET, SHIFT, TIME, ResetTarget
@@ -119,6 +120,11 @@ def _target(call: Call) -> ResetTarget:
         if not re.fullmatch(r"[-+]?[0-9]{1,18}", digits := text.replace(",", "")):
             raise InvalidArgument(f"the {to} must be a whole number, not {quoted(text)}")
         value = int(digits)
+    elif text:
+        raise InvalidArgument(
+            "a reset to the earliest message or the end takes no time, offset or shift; choose"
+            " another kind of reset, or empty that field"
+        )
     partition = call.number("partition") if call.text("partition") else None
     return ResetTarget(to, value, call.text("topic"), partition)
 
@@ -130,9 +136,12 @@ async def _preview(call: Call) -> Values:
         preview = await groups.preview_reset(call.namespace, _name(call), target)
     except (InvalidArgument, ResourceInUse, TopicNotFound) as error:
         return {"topics": topics, "preview": None, "problem": str(error), "status": 400}
+    is_replay = target.to in ("earliest", TIME)
+    is_in_vain = is_replay and not (preview.skipped_messages or preview.repeated_messages)
     return {
         "topics": topics,
         "preview": preview,
+        "hint": NOTHING_TO_REPLAY * is_in_vain,
         "time_ms": target.value if target.to == TIME else None,
         "changes": Listing("changes", preview.changes, call.query, {"topic": lambda x: x.topic}),
         "encoded": json.dumps([*map(astuple, preview.changes)], separators=(",", ":")),

@@ -16,6 +16,7 @@ from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import SUBSCRIPTION, MatchType, Queue, QueueRules
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
+    LATER_MESSAGES,
     NAMESPACE,
     Action,
     Call,
@@ -152,7 +153,7 @@ async def _ask_to_purge(call: Call) -> Question:
     return Question(
         f"Purge the queue {stats.queue.name}?",
         f"This deletes {counted(stats.messages, 'ready message')}."
-        f"{kept * bool(stats.unacknowledged)} It cannot be undone.",
+        f"{kept * bool(stats.unacknowledged)} {LATER_MESSAGES} It cannot be undone.",
         "Purge",
     )
 

@@ -8,9 +8,10 @@ from dataclasses import replace
 from typing import Final
 
 from broker.api.transactions import id_named_in
-from broker.protocols.http.console.formats import parse_time
+from broker.protocols.http.console import formats
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
+    LATER_MESSAGES,
     SUBSCRIPTION,
     Action,
     Call,
@@ -31,6 +32,12 @@ from magnetar.admin.pages import PageInfo, PageRequest
 from magnetar.admin.topic_values import SubscriptionStats, Where
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument, MagnetarError
+
+NOTHING_TO_REPLAY: Final = (
+    "No consumed message is stored from there on. A topic keeps them for a replay only as long as"
+    " its policy retention_minutes says."
+)
+_ENDS: Final = {InitialPosition.Earliest: "the earliest message", InitialPosition.Latest: "the end"}
 
 
 async def _stats(call: Call) -> SubscriptionStats:
@@ -80,12 +87,26 @@ async def _subscription(call: Call) -> Values:
     }
 
 
-def _position(call: Call) -> Where:
+def _position(call: Call) -> InitialPosition | int:
     if (to := call.text("to")) in ("earliest", "latest"):
+        if call.text("time"):
+            raise InvalidArgument(
+                f"a reset to {_ENDS[InitialPosition(to)]} takes no time; choose a reset to a time,"
+                " or empty that field"
+            )
         return InitialPosition(to)
-    if time_ms := parse_time(call.text("time"), call.broker.clock.wall_ms()):
+    if time_ms := formats.parse_time(call.text("time"), call.broker.clock.wall_ms()):
         return time_ms
     raise InvalidArgument("enter the time to reset to, such as 30m or 2026-01-31 09:30")
+
+
+def _named(where: InitialPosition | int) -> str:
+    return _ENDS[where] if isinstance(where, InitialPosition) else formats.time(where)
+
+
+def _is_end(call: Call, where: Where) -> bool:
+    is_future = isinstance(where, int) and where > call.broker.clock.wall_ms()
+    return is_future or where is InitialPosition.Latest
 
 
 def _backlog(stats: SubscriptionStats) -> int:
@@ -105,19 +126,22 @@ async def _effect_of_reset(call: Call, where: Where) -> str:
             f"{'Up to ' * bool(most)}{counted(most, 'message')} will never be delivered, and"
             " consumers may get others again."
         )
+    is_in_vain = not (found.skipped_messages or found.repeated_messages or _is_end(call, where))
     return (
         f"{counted(found.skipped_messages, 'message')} will never be delivered, and consumers get"
         f" {counted(found.repeated_messages, 'message')} again."
-    )
+    ) + f" {NOTHING_TO_REPLAY}" * is_in_vain
 
 
 async def _ask_to_reset(call: Call) -> Question:
     where, stats = _position(call), await _stats(call)
     backlog = counted(_backlog(stats), "message")
+    later = f" {LATER_MESSAGES}" * _is_end(call, where)
     return Question(
-        f"Reset {stats.name}?",
-        f"Its backlog is {backlog}. {await _effect_of_reset(call, where)}",
+        f"Reset {stats.name} to {_named(where)}?",
+        f"Its backlog is {backlog}. {await _effect_of_reset(call, where)}{later}",
         "Reset",
+        {} if isinstance(where, InitialPosition) else {"time": formats.exact_time(where)},
     )
 
 
@@ -127,7 +151,7 @@ async def _reset(call: Call) -> Done:
     with suppress(MagnetarError):
         effect = f" {await _effect_of_reset(call, where)}"
     await call.administration.subscriptions.seek(call.topic, name, where)
-    return Done(_page(call), f"Reset {name}.{effect}")
+    return Done(_page(call), f"Reset {name} to {_named(where)}.{effect}")
 
 
 async def _ask_to_skip(call: Call) -> Question:
@@ -140,9 +164,11 @@ async def _ask_to_skip(call: Call) -> Question:
         for one in each.members or (each,)
         if each.name == name
     )
+    in_each = " in each partition" * bool(topic.partitions)
     return Question(
-        f"Skip messages of {name}?",
-        f"{counted(skipped, 'message')} will never be delivered to this subscription.",
+        f"Skip the next {counted(wanted, 'message')} of {name}{in_each}?",
+        f"{counted(skipped, 'message')} will never be delivered to this subscription. The skip"
+        " begins where the subscription is when you confirm, and can include newer messages.",
         "Skip",
     )
 
@@ -152,6 +178,25 @@ async def _skip(call: Call) -> Done:
         call.topic, call.resource.subscription, call.number("messages")
     )
     return Done(_page(call), f"Skipped {counted(skipped, 'message')}.")
+
+
+async def _ask_to_clear(call: Call) -> Question:
+    name, lost = call.resource.subscription, "The whole backlog"
+    with suppress(MagnetarError):  # clearing may cure a damaged topic
+        found = await call.administration.subscriptions.preview_discard(call.topic, name)
+        lost = counted(found.skipped_messages, "message")
+    return Question(
+        f"Clear the backlog of {name}?",
+        f"{lost} will never be delivered to this subscription. {LATER_MESSAGES}",
+        "Clear backlog",
+    )
+
+
+async def _clear(call: Call) -> Done:
+    name = call.resource.subscription
+    cleared = await call.administration.subscriptions.clear_backlog(call.topic, name)
+    lost = counted(cleared, "message")
+    return Done(_page(call), f"Cleared the backlog of {name}. This discarded {lost}.")
 
 
 async def _ask_to_delete(call: Call) -> Question:
@@ -180,5 +225,6 @@ PAGES: Final = (
 ACTIONS: Final = (
     Action("reset", ops.Subscriptions.seek, _reset, SUBSCRIPTION, _ask_to_reset),
     Action("skip", ops.Subscriptions.skip, _skip, SUBSCRIPTION, _ask_to_skip),
+    Action("clear-backlog", ops.Subscriptions.clear_backlog, _clear, SUBSCRIPTION, _ask_to_clear),
     Action("delete-subscription", ops.Subscriptions.delete, _delete, SUBSCRIPTION, _ask_to_delete),
 )
