@@ -82,7 +82,7 @@ async def test_a_user_signs_out_and_in_while_the_issuer_is_down(user: User, tmp_
         provider.down = True
 
         await user.browser.open(without_keys + "topics")
-        await user.sees("Cannot check")
+        await user.sees("sign in with other credentials")
         assert "Version" not in await user.browser.text()
         await user.press("Sign out")
         await user.sees("Sign in with a token")
