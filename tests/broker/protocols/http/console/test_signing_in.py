@@ -10,8 +10,10 @@ from pathlib import Path
 import pytest
 
 from broker.protocols.http.console.page import url
+from broker.protocols.http.console.pages.connect_pages import FAMILIES
 from broker.settings import OidcSettings
 from tests.broker.access.guarded import QUICK
+from tests.broker.protocols.http.console.first_programs import PORTS, Reader, SetUp
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import (
     Visitor,
@@ -135,3 +137,19 @@ async def test_a_user_of_the_directory_follows_its_group_and_signs_out_in_an_out
             await user.press("Sign out")
             await user.sees("Sign in with a token")
             await user.sign_in(world, "root")
+
+
+@pytest.mark.slow
+@needs("slapd", "curl", "jq")
+async def test_the_programs_of_connect_take_a_password_of_the_directory(tmp_path: Path) -> None:
+    with running_directory(tmp_path) as ldap:
+        access = replace(enforced(tmp_path), ldap=ldap)
+        async with in_process(tmp_path, access=access, **PORTS) as world:
+            set_up = SetUp(namespace_of(await world.topic()), "password")
+            await world.client.admin.permissions.grant(
+                "ldap:alice", ["produce", "consume"], namespace=set_up.namespace
+            )
+            console = world.consoles[0].rstrip("/")
+            reader = Reader(set_up, tmp_path, console, ldap.trust_certs, world.client)
+            for family in sorted(FAMILIES.keys() - {"rocketmq"}):
+                await reader.run(family, MAGNETAR_USERNAME="alice", MAGNETAR_PASSWORD=PASSWORD)
