@@ -7,8 +7,6 @@ from contextlib import closing
 import pytest
 from confluent_kafka import Consumer
 
-from broker.access.context import acting_as
-from broker.api.requests import SYSTEM
 from broker.protocols.rpc.administration.inspection_calls import RemoteInspection
 from broker.service.administration.cluster.view import ClusterView
 from broker.service.monitoring import topic_history
@@ -36,15 +34,6 @@ async def sample(world: World) -> None:
         await node.broker.history.sample()
 
 
-async def move(world: World, topic: str, owner: str) -> None:
-    await world.publish(topic)
-    for node in world.nodes:
-        if node.broker.registry.get(topic) and node.settings.broker_id != owner:
-            with acting_as(SYSTEM):
-                await node.broker.balancer.hand_off(topic, owner)
-    await world.publish(topic)
-
-
 @pytest.fixture
 def drawn(monkeypatch: pytest.MonkeyPatch) -> dict[str, int]:
     """The areas under the rates of the last page's chart, and its final backlog."""
@@ -70,7 +59,7 @@ async def test_a_chart_follows_moves_and_forgets_a_deleted_topic(world: World, d
     async with world.visitor(tenant_of(topic)) as visitor:
         for number, owners in enumerate([("b1", "b2"), ("b2", "b1"), ("b1", "b1")], 1):
             for index, owner in enumerate(owners):
-                await move(world, f"{topic}-partition-{index}", owner)
+                await world.move(f"{topic}-partition-{index}", owner)
                 await sample(world)
                 await world.publish(f"{topic}-partition-{index}", "a", "b")
             page = await visitor.get("topic", topic=topic)
@@ -138,7 +127,7 @@ async def test_sampling_and_unloaded_topics_are_bounded(world: World, monkeypatc
     monkeypatch.setattr(topic_history, "MAX_UNLOADED_POINTS", 60)
     topic = await world.topic(partitions=5)
     for index in range(5):
-        await move(world, f"{topic}-partition-{index}", "b1")
+        await world.move(f"{topic}-partition-{index}", "b1")
         await world.publish(f"{topic}-partition-{index}", "a")
     broker = world.nodes[0].broker
     histories = topic_history.TopicHistories(broker.registry, broker.clock, 3_600_000)

@@ -15,6 +15,7 @@ import aiohttp
 from argon2 import PasswordHasher
 from yarl import URL
 
+from broker.access.context import acting_as
 from broker.access.rules import Resource
 from broker.api.requests import SYSTEM
 from broker.features.groups.api import Caller, Commit
@@ -147,6 +148,14 @@ class World:
     async def publish(self, topic: str, *texts: str, **options: object) -> list[str]:
         async with await self.client.create_producer(topic) as producer:
             return [str(await producer.send(one.encode(), **options)) for one in texts]
+
+    async def move(self, topic: str, owner: str) -> None:
+        await self.publish(topic)
+        for node in self.nodes:
+            if node.broker.registry.get(topic) and node.settings.broker_id != owner:
+                with acting_as(SYSTEM):
+                    await node.broker.balancer.hand_off(topic, owner)
+        await self.publish(topic)
 
     async def backlog(self, topic: str, subscription: str = "billing") -> int:
         return (await self.client.admin.subscriptions.stats(topic, subscription)).backlog_messages
