@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from typing import Final
 
 from broker.protocols.http.console import formats
@@ -17,11 +19,14 @@ from broker.protocols.http.console.page import (
 )
 from broker.protocols.http.console.pages.topic_pages import topic_listing
 from broker.service.administration import operations as ops
-from magnetar.admin.schedule_values import ScheduleOutcome
-from magnetar.errors import InvalidArgument, MessageNotFound
+from magnetar.admin.schedule_values import ScheduledMessage, ScheduleOutcome
+from magnetar.admin.topic_values import StoredMessage
+from magnetar.errors import InvalidArgument, MagnetarError, MessageNotFound
 from magnetar.scheduled_id import ScheduledId
 
 PAGE_MESSAGES: Final = 25
+MAX_SHOWN_BYTES: Final = 64 << 10
+"""The list does not fetch a larger payload, because it updates every few seconds."""
 _TOO_LATE: Final = {
     ScheduleOutcome.CANCELLED: "the message was cancelled earlier",
     ScheduleOutcome.DELIVERED: "the message was delivered already",
@@ -37,14 +42,29 @@ async def _topics(call: Call) -> Values:
 
 async def _delayed(call: Call) -> Values:
     schedule, now_ms = call.administration.schedule, call.broker.clock.wall_ms()
-    found = await schedule.list(
-        call.topic,
-        from_ms=formats.parse_time(call.text("after"), now_ms, ahead=True),
-        until_ms=formats.parse_time(call.text("before"), now_ms, ahead=True),
-        page_size=PAGE_MESSAGES,
-        page=call.text("from"),
-    )
-    return {"found": found, "total": await schedule.count(call.topic)}
+    values: Values = {"total": await schedule.count(call.topic), "problem": ""}
+    try:
+        from_ms = formats.parse_time(call.text("after"), now_ms, ahead=True)
+        until_ms = formats.parse_time(call.text("before"), now_ms, ahead=True)
+        found = await schedule.list(
+            call.topic,
+            from_ms=from_ms,
+            until_ms=until_ms,
+            page_size=PAGE_MESSAGES,
+            page=call.text("from"),
+        )
+    except InvalidArgument as error:
+        return values | {"problem": str(error), "status": 400}
+    shown = found.messages if await call.may(ops.RoutedTrace.of) else ()
+    stored = await asyncio.gather(*(_with_payload(call, one) for one in shown))
+    return values | {"found": found, "stored": dict(zip(shown, stored, strict=True))}
+
+
+async def _with_payload(call: Call, one: ScheduledMessage) -> StoredMessage | None:
+    if one.data_bytes <= MAX_SHOWN_BYTES:
+        with suppress(MagnetarError):  # it can still be moved or cancelled
+            return (await call.administration.trace.of(call.topic, one.scheduled_id)).message
+    return None
 
 
 async def _ask_to_cancel(call: Call) -> Question:

@@ -1,5 +1,5 @@
 // Every page works without this script. It adds live updates, dialogs, errors next to their form,
-// searches that continue by themselves, copy buttons, and the theme switch.
+// searches that continue by themselves, tables that fit a phone, copy buttons and the theme switch.
 "use strict";
 
 const REFRESH_S = 5;
@@ -22,7 +22,19 @@ async function fetchPage(address, options = {}) {
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   const problem = page.querySelector("[role=alert]:not([hidden])")?.textContent;
   if (!response.ok) throw new Error(problem || `The server responded with ${response.status}.`);
+  labelCells(page);
   return page;
+}
+
+/** Gives each cell its column's heading, with which a phone shows a row as a block. */
+function labelCells(page) {
+  for (const table of page.querySelectorAll("table:has(thead):not(:has([rowspan]))")) {
+    const heads = [...table.tHead.rows[0].cells];
+    table.classList.toggle("blocks", heads.length > 2);
+    for (const cell of table.querySelectorAll("td:not([colspan], .actions)")) {
+      cell.dataset.label = heads[cell.cellIndex]?.firstChild?.textContent.trim() ?? "";
+    }
+  }
 }
 
 function textOf(error) {
@@ -43,6 +55,7 @@ function isInUse(region) {
   const selection = getSelection();
   return (
     region.matches(":has(:focus-visible, .problem, [aria-busy=true])") ||
+    [...region.querySelectorAll("input")].some((one) => one.value !== one.defaultValue) ||
     (!selection.isCollapsed && selection.containsNode(region, true))
   );
 }
@@ -178,6 +191,7 @@ document.addEventListener("submit", submit);
 document.addEventListener("click", click);
 document.addEventListener("DOMContentLoaded", () => {
   showThemeSwitch();
+  labelCells(document);
   for (const button of document.querySelectorAll("[data-copy]")) button.hidden = false;
   refreshForever();
   if (document.getElementById("matches")) continueSearch(MATCHES_PER_CLICK);
