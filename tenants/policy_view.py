@@ -12,6 +12,7 @@ from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository
 from tenants.policies import (
     SETTINGS,
+    UNLIMITED,
     Level,
     TopicPolicies,
     checked_from_store,
@@ -85,6 +86,8 @@ class PolicyView:
         defaults = self.defaults
         if minutes := default_retention_minutes(merged):
             defaults = replace(defaults, retention_minutes=minutes)
+        elif not defaults.retention_minutes and int(merged.get("retention_bytes", 0)) > 0:
+            defaults = replace(defaults, retention_minutes=UNLIMITED)
         found = []
         for setting in SETTINGS:
             value: PolicyValue = getattr(defaults, setting.name)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import lru_cache, partial
 from typing import Final
@@ -490,6 +490,18 @@ class ExchangeRequests:
         change = Change(Queue(name, holder=connection), is_removal=True)
         conditions = Conditions(if_unused=if_unused, if_empty=if_empty)
         return await self._update(namespace, change, conditions)
+
+    async def remove_if_orphaned(self, topic: TopicName) -> None:
+        """Remove the queue whose topic or subscription was deleted, if there is one.
+
+        If that fails, the queue's next use removes it.
+        """
+        with suppress(MagnetarError):
+            if queue := await self._queue_of(topic):
+                conditions = Conditions(if_missing=True)
+                await self._update(
+                    f"{topic.tenant}/{topic.namespace}", Change(queue, is_removal=True), conditions
+                )
 
     def release(self, namespace: str, connection: str, name: str, on_done: OnDone) -> None:
         """Delete a queue if it is exclusive to this connection, which has ended."""

@@ -160,6 +160,10 @@ class Routing:
         self._clock = clock
         self._partitions_of = partitions_of
 
+    async def remove_orphaned_queue(self, topic: TopicName) -> None:
+        """Remove the queue whose topic or subscription was just deleted, if there is one."""
+        await self._broker.exchanges.remove_if_orphaned(topic)
+
     async def check_policies_deletable(self, topic: TopicName) -> None:
         """Raise NotPermitted if the topic stores policies that the caller may not remove."""
         if topic.local == TOPOLOGY_TOPIC:

@@ -350,3 +350,10 @@ def test_an_expiry_spares_what_reaches_the_age_during_its_question(orders, shell
 def test_the_question_of_a_seek_names_its_target(orders, shell):
     assert " UTC, which discards" in str(shell.error("subscriptions seek orders billing 1h"))
     assert "before you confirm" in str(shell.error("subscriptions seek orders billing latest"))
+
+
+def test_the_question_names_the_queue_that_a_deletion_ends(client, shell):
+    client.admin.queues.create("jobs")
+
+    for line in ("topics delete jobs --force", "subscriptions delete jobs queue"):
+        assert "and the queue jobs" in str(shell.error(line))

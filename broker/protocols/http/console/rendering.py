@@ -111,7 +111,7 @@ def _shortened(value: object) -> object:
 
 def _text(value: str) -> Markup:
     """Keep a sentence or a command whole, unless it is very long."""
-    return escape(escaped_text(abridged(value, MAX_TEXT_CHARACTERS)))
+    return escape(escaped_text(abridged(value.replace("\r\n", "\n"), MAX_TEXT_CHARACTERS)))
 
 
 def _sentence(value: str) -> Markup:

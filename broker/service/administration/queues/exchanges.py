@@ -131,7 +131,8 @@ class Exchanges:
     @changes("exchanges.declare", on=_on_new_exchange)
     async def create_exchange(
         self, namespace: str, info: ExchangeInfo, *, dry_run: bool = False
-    ) -> None:
+    ) -> bool:
+        """Create an exchange. Return False if an equal one existed."""
         arguments = _known(info.arguments, EXCHANGE_ARGUMENTS)
         wanted = Exchange(
             info.name, info.type, info.durable, info.auto_delete, info.internal, arguments
@@ -141,6 +142,7 @@ class Exchanges:
             found.check_same(wanted)
         if not dry_run:
             await self._requests.declare_exchange(require_principal(), namespace, wanted)
+        return found is None
 
     @changes("exchanges.declare", on=_on_new_exchange)
     async def declare_exchange(self, namespace: str, info: Exchange) -> None:
@@ -198,7 +200,8 @@ class Exchanges:
         return sorted(one.name for one in queues)
 
     @changes("queues.declare", on=_on_new_queue)
-    async def create_queue(self, namespace: str, info: QueueInfo, *, dry_run: bool = False) -> None:
+    async def create_queue(self, namespace: str, info: QueueInfo, *, dry_run: bool = False) -> bool:
+        """Create a queue. Return False if an equal one existed."""
         arguments = _known(info.arguments, QUEUE_ARGUMENTS)
         wanted = Queue(info.name, info.durable, info.auto_delete, arguments)
         timeout = info.arguments.get("x-consumer-timeout")
@@ -217,6 +220,7 @@ class Exchanges:
             )
         if not dry_run:
             await self._requests.declare_queue(require_principal(), namespace, wanted)
+        return found is None
 
     @changes("queues.declare", on=_on_new_queue)
     async def declare_queue(self, namespace: str, info: Queue) -> None:

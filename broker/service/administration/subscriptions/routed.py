@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from broker.access.context import acting_as
 from broker.access.rules import Resource
+from broker.api.internal_topics import QUEUE_SUBSCRIPTION
 from broker.api.requests import SYSTEM
 from broker.service.administration.messages.places import place_of
 from broker.service.administration.operation import changes, reads, require
@@ -124,6 +125,8 @@ class Subscriptions:
                 name, subscription, force, member=member or LEFT_OUT
             ),
         )
+        if subscription == QUEUE_SUBSCRIPTION:
+            await self._routing.remove_orphaned_queue(TopicName.parse(topic))
 
     @changes("subscriptions.seek")
     async def seek(self, topic: str, subscription: str, where: Where, *, member: str = "") -> None:

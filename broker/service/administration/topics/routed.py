@@ -256,6 +256,8 @@ class Topics:
             await self._routing.at_owner(
                 name, lambda owner, full: owner.topics.delete(full, force), load=False
             )
+            if not allow_internal:
+                await self._routing.remove_orphaned_queue(name)
             return
         if not force:
             _refuse_if_used(await self._stats_of_owners(topic))

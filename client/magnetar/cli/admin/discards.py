@@ -13,8 +13,10 @@ from magnetar.cli.admin.arguments import confirm
 from magnetar.cli.formats import Format
 from magnetar.cli.printing import counted, dump, note
 from magnetar.errors import ConnectionFailed, MagnetarError
+from magnetar.escapes import escaped
 
 if TYPE_CHECKING:
+    from magnetar.admin.sync import Admin
     from magnetar.admin.topic_values import SubscriptionStats, TopicStats
 
 SHOWN_LINES: Final = 20
@@ -83,6 +85,17 @@ def stored_in(stats: TopicStats, *, with_delayed: bool) -> Count:
     delayed = stats.scheduled_messages if with_delayed else 0
     compacted = stats.compaction.messages if stats.compaction else 0  # the log may have them too
     return Count(stats.messages + delayed + compacted, "up to" if compacted else "")
+
+
+def queue_of(admin: Admin, topic: str) -> str:
+    """Return the words that add a topic's queue to a question, or "" if it stores none."""
+    try:
+        queue = admin.topics.stats(topic).queue
+    except MagnetarError as error:
+        if is_unreachable(error):
+            raise
+        return ""
+    return queue and f" and the queue {escaped(queue)} with its bindings"
 
 
 def confirm_discard(

@@ -23,6 +23,7 @@ from magnetar.cli.admin.discards import (
     backlog_of,
     confirm_discard,
     count,
+    queue_of,
     report_deletion,
 )
 from magnetar.cli.admin.lag_columns import lag_columns
@@ -246,8 +247,9 @@ def delete(
     """
     with administration(url) as admin:
         backlog = partial(_backlog, admin, topic, subscription, member)
+        queue = queue_of(admin, topic) if subscription == "queue" and not yes else ""
         confirm_discard(
-            yes, f"deletes {_named(topic, subscription, member)}", subscription, backlog
+            yes, f"deletes {_named(topic, subscription, member)}{queue}", subscription, backlog
         )
         discarded = count(backlog)
         admin.subscriptions.delete(topic, subscription, force, member=member or None)

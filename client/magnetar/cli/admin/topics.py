@@ -15,6 +15,7 @@ from magnetar.cli.admin.discards import (
     Count,
     confirm_discard,
     count,
+    queue_of,
     report_deletion,
     stored_in,
 )
@@ -425,7 +426,8 @@ def delete(
         def stored() -> Count:
             return stored_in(admin.topics.stats(topic), with_delayed=True)
 
-        confirm_discard(yes, f"deletes the topic {topic}", topic, stored)
+        what = f"deletes the topic {topic}{'' if yes else queue_of(admin, topic)}"
+        confirm_discard(yes, what, topic, stored)
         discarded = count(stored)
         admin.topics.delete(topic, force, allow_internal=allow_internal)
     report_deletion(output, f"deleted topic {topic}", discarded, topic=topic)

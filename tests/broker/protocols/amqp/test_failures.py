@@ -396,7 +396,7 @@ async def test_a_publish_to_a_queue_whose_topic_is_gone_is_not_confirmed(cluster
     cluster.nodes[0].broker.parts.router.link(
         "public/default", cluster.loaded("q")[1].features.get(Queues).own.queue
     ).close()
-    await (await cluster.sdk()).admin.topics.delete("q", force=True)
+    await cluster.nodes[0].broker.lifecycle.delete(f"{NAMESPACE}/q", force=True)  # keeps the queue
 
     raw.start_publishing("q", b"a")
     assert await raw.confirmed() == [1]
@@ -453,7 +453,7 @@ async def test_a_queue_whose_topic_was_replaced_by_a_partitioned_one_can_be_dele
     admin, router = (await cluster.sdk()).admin, cluster.nodes[0].broker.parts.router
     for link in [*router._links.values()]:  # as when they are idle
         link.close()
-    await admin.topics.delete("q", force=True)
+    await cluster.nodes[0].broker.lifecycle.delete(f"{NAMESPACE}/q", force=True)  # keeps the queue
     await admin.topics.create("q", partitions=2)
 
     assert await raw.delete("q") == 0

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from broker.api.requests import RedriveRequest
+from broker.api.requests import NotPermitted, RedriveRequest
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     TOPIC,
@@ -17,6 +18,10 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
+from broker.protocols.http.console.pages.dead_letter_queues import (
+    DeadLetterQueue,
+    dead_letter_queues,
+)
 from broker.protocols.http.console.pages.reason_groups import ESCAPE, grouped
 from broker.protocols.http.console.pages.topic_pages import topic_listing
 from broker.selector import MessageFilter, parse_filter
@@ -24,10 +29,12 @@ from broker.selector.like import LikePattern
 from broker.service.administration import operations as ops
 from broker.service.administration.limits import PEEK_MESSAGES_MAX
 from broker.service.doctor.findings import counted, short_name
+from broker.service.monitoring.usage import TopicUsage
 from magnetar import dead_letter
 from magnetar.dead_letter import REDRIVE, DeadLetter
-from magnetar.errors import ResourceInUse, SubscriptionNotFound
+from magnetar.errors import MagnetarError, MessageNotFound, ResourceInUse, SubscriptionNotFound
 from magnetar.message_id import MessageId
+from magnetar.topic import TopicName
 
 MAX_EXAMINED: Final = 5_000
 """The number of dead letters, oldest first, that a page groups by reason."""
@@ -36,6 +43,10 @@ MAX_REDRIVEN: Final = 100_000
 """The number of dead letters that one click moves."""
 STALL_TIMEOUT_S: Final = 10.0
 PAGE_ROWS: Final = 10
+MAX_CANDIDATES: Final = 10
+"""The number of dead-letter topics that are examined for letters of deleted subscriptions."""
+CANDIDATE_LETTERS: Final = 10
+_GONE: Final = "nothing was redriven: these dead letters no longer wait here; reload the page"
 _SELECTORS: Final = {
     "reason": dead_letter.REASON,
     "id": dead_letter.MESSAGE_ID,
@@ -54,7 +65,49 @@ class Letter(NamedTuple):
 async def _topics(call: Call) -> Values:
     usage = await call.administration.cluster.usage()
     topics = (one for one in usage.topics if one.dead_letters)
-    return {"usage": usage, "topics": topic_listing(call, topics, "-dead")}
+    return {
+        "usage": usage,
+        "topics": topic_listing(call, topics, "-dead"),
+        "queues": await _queues(call, usage.topics),
+    }
+
+
+async def _queues(
+    call: Call, topics: Sequence[TopicUsage], source: str | None = None
+) -> Listing[DeadLetterQueue]:
+    """List the dead-letter queues of all queues, or of the queue `source` if that is not empty."""
+    rows: list[DeadLetterQueue] = []
+    unanswered: Mapping[str, str] = {}
+    if source != "":
+        with suppress(NotPermitted):
+            topologies, unanswered = await call.administration.queue_lists.topologies(
+                call.namespace
+            )
+            usage = {one.name: one for one in topics}
+            for namespace, topology in topologies.items():
+                queues = (one for one in topology.queues.values() if source in (None, one.name))
+                rows += await dead_letter_queues(namespace, topology, queues, usage)
+    columns = {"name": lambda one: one.name, "messages": lambda one: one.messages or 0}
+    listing = Listing("queues", rows, call.query, columns, "-messages")
+    listing.unanswered = unanswered
+    return listing
+
+
+async def _of_former_subscriptions(call: Call, others: Iterable[str]) -> set[str]:
+    """Return the dead-letter topics whose oldest letters are from the topic of the request."""
+    namespace = f"persistent://{call.namespace}/"
+    usual = namespace + TopicName.parse(call.topic).local
+    nearby = (one for one in others if one.startswith(namespace))
+    found = set()
+    for name in sorted(nearby, key=lambda one: (not one.startswith(usual), one))[:MAX_CANDIDATES]:
+        with suppress(MagnetarError):  # the page links to the list of all
+            for one in await call.administration.subscriptions.peek(
+                name, REDRIVE, CANDIDATE_LETTERS
+            ):
+                origin = TopicName.parse(one.properties.get(dead_letter.TOPIC, name))
+                if origin.base.full == call.topic:
+                    found.add(name)
+    return found
 
 
 async def _oldest(call: Call) -> tuple[list[Letter], int]:
@@ -93,11 +146,13 @@ async def _dead_letters(call: Call) -> Values:
     stats = await call.administration.topics.stats(call.topic)
     targets = {one.dead_letter_topic for one in stats.subscriptions}
     usage = await call.administration.cluster.usage()
-    topics = (one for one in usage.topics if one.name in targets and one.dead_letters)
+    holders = {one.name: one for one in usage.topics if one.dead_letters}
+    targets |= await _of_former_subscriptions(call, holders.keys() - targets)
     return {
         "template": "dead-letter-topics",
         "usage": usage,
-        "topics": topic_listing(call, topics, "-dead"),
+        "topics": topic_listing(call, (holders[x] for x in targets & holders.keys()), "-dead"),
+        "queues": await _queues(call, usage.topics, stats.queue),
     }
 
 
@@ -129,23 +184,30 @@ async def _ask_to_redrive(call: Call) -> Question:
         for one in letters
     )
     is_part = bool(selected) or "like" in call.query
-    amount = counted(min(matching if is_part else total, MAX_REDRIVEN), "dead letter")
+    count = min(matching if is_part else total, MAX_REDRIVEN)
+    if not count and len(letters) >= total:
+        raise MessageNotFound(_GONE)
+    amount = counted(count, "dead letter")
     is_estimate = is_part and len(letters) < total and dead_letter.MESSAGE_ID not in selected
     return Question(
         f"Redrive from {short_name(call.topic)}?",
         f"This publishes {'at least ' * bool(is_estimate)}{amount} to the original topic again."
         " Only the subscription that failed a message gets it.",
         "Redrive",
+        {} if is_estimate else {"limit": str(count)},
     )
 
 
 async def _redrive(call: Call) -> Done:
-    request = RedriveRequest(call.topic, REDRIVE, "", _filter(call), MAX_REDRIVEN, STALL_TIMEOUT_S)
+    limit = call.number("limit", 0, MAX_REDRIVEN) or MAX_REDRIVEN
+    request = RedriveRequest(call.topic, REDRIVE, "", _filter(call), limit, STALL_TIMEOUT_S)
     done = await call.administration.dead_letters.redrive(request)
     notice = f"Redrove {counted(done.moved, 'dead letter')}."
     if done.refused or done.without_target:
         reason = done.problem or "they name no original topic; use `magnetar dlq redrive --to`"
         raise ResourceInUse(f"{notice} {done.refused + done.without_target:,} remain: {reason}")
+    if not done.moved:
+        raise MessageNotFound(_GONE)
     return Done(url("dead-letters", topic=call.topic), notice)
 
 

@@ -32,7 +32,7 @@ from broker.service.doctor.findings import counted
 from broker.service.doctor.queue_rules import of_unroutable
 from magnetar.admin.codec import table_of
 from magnetar.admin.exchange_values import ExchangeInfo, UnroutableList
-from magnetar.errors import InvalidArgument, ResourceNotFound
+from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound
 from magnetar.mqtt_filters import JOINED_EXCHANGE
 
 TYPES: Final = (*MatchType, DELAYED_TYPE)
@@ -152,12 +152,17 @@ async def _exchange(call: Call) -> Values:
     }
 
 
+def _on_new_exchange(fields: Mapping[str, str]) -> Resource:
+    return on_exchange({**fields, "exchange": fields.get("exchange", "").strip()})
+
+
 async def _create(call: Call) -> Done:
-    name, arguments = call.verbatim("exchange"), table_of(call.text("arguments"))
-    if alternate := call.verbatim("alternate"):
+    name, arguments = call.verbatim("exchange").strip(), table_of(call.text("arguments"))
+    if alternate := call.text("alternate"):
         arguments["alternate-exchange"] = alternate
     info = ExchangeInfo(name, call.text("type"), arguments=arguments)
-    await call.administration.exchanges.create_exchange(call.namespace, info)
+    if not await call.administration.exchanges.create_exchange(call.namespace, info):
+        raise ResourceExists(f"the exchange {name} exists already, so nothing was created")
     return Done(
         url("exchange", namespace=call.namespace, name=name), f"Created the exchange {name}."
     )
@@ -217,7 +222,7 @@ PAGES: Final = (
     Page("exchange", ops.QueueLists.topology, _exchange, NAMESPACE),
 )
 ACTIONS: Final = (
-    Action("create-exchange", ops.Exchanges.create_exchange, _create, resource=on_exchange),
+    Action("create-exchange", ops.Exchanges.create_exchange, _create, resource=_on_new_exchange),
     Action(
         "delete-exchange",
         ops.Exchanges.delete_exchange,

@@ -149,7 +149,8 @@ async def _ask_if_destructive(call: Call) -> Question | None:
 
 async def _save(call: Call) -> Done:
     tenants, resource, changes = call.administration.tenants, call.resource, _changes(call)
-    page = url("policies", topic=call.topic, namespace="" if call.topic else call.namespace)
+    namespace, wanted = "" if call.topic else call.namespace, call.query.get("filter")
+    page = url("policies", topic=call.topic, namespace=namespace, filter=wanted)
     if not changes:
         return Done(page, "Nothing was changed.")
     if call.topic:

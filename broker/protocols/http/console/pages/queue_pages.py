@@ -12,8 +12,7 @@ from typing import Final, NamedTuple
 from broker.access.rules import Resource
 from broker.features.queues.requests import publish_resource, queue_resource
 from broker.features.queues.routing.table import decode_table
-from broker.features.queues.routing.topology import Topology
-from broker.features.queues.routing.values import SUBSCRIPTION, MatchType, Queue, QueueRules
+from broker.features.queues.routing.values import SUBSCRIPTION, Queue, QueueRules
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     LATER_MESSAGES,
@@ -28,14 +27,15 @@ from broker.protocols.http.console.page import (
 )
 from broker.protocols.http.console.pages import topic_charts
 from broker.protocols.http.console.pages.bindings import binding_values
+from broker.protocols.http.console.pages.dead_letter_queues import targets_of
 from broker.service.administration import operations as ops
-from broker.service.administration.queues.exchanges import route_in, routing_resource
+from broker.service.administration.queues.exchanges import routing_resource
 from broker.service.administration.queues.lists import QUEUE_COLUMNS
 from broker.service.doctor.findings import counted
 from magnetar.admin.codec import table_of
 from magnetar.admin.exchange_values import QueueInfo, QueueStats
 from magnetar.admin.inspection_values import Finding
-from magnetar.errors import MagnetarError
+from magnetar.errors import MagnetarError, ResourceExists
 
 CONSUMER_ROWS: Final = 20
 
@@ -85,7 +85,7 @@ async def _queue(call: Call) -> Values:
         "rules": queue.rules,
         "rules_in_effect": [*_rules(queue)],
         "is_in_memory": queue.is_temporary,
-        "dead_letter_queues": _dead_letter_queues(topology, queue.rules),
+        "dead_letter_queues": targets_of(topology, queue),
         **binding_values(call, topology, topology.bindings_to(name)),
     }
 
@@ -112,22 +112,12 @@ def _rules(queue: Queue) -> Iterator[Rule]:
             yield Rule(name, value, "the namespace's default")
 
 
-def _dead_letter_queues(topology: Topology, rules: QueueRules) -> list[str] | None:
-    """Return the queues that may get the dead letters, or None if only a message can tell."""
-    name, key = rules.dead_letter_exchange, rules.dead_letter_routing_key
-    if name is None or (exchange := topology.exchanges.get(name)) is None:
-        return []
-    bindings = topology.bindings_from(name)
-    is_indirect = exchange.alternate_in_effect is not None or any(x.to_exchange for x in bindings)
-    if is_indirect or (not name and key is None):
-        return None
-    if key is not None and exchange.match_type in (MatchType.DIRECT, MatchType.TOPIC):
-        return route_in(topology, name, key, {})
-    return sorted({one.destination for one in bindings})
-
-
 def _on_queue(given: Mapping[str, str]) -> Resource:
     return routing_resource(given.get("namespace", ""), None, given.get("name", ""))
+
+
+def _on_new_queue(given: Mapping[str, str]) -> Resource:
+    return _on_queue({**given, "name": given.get("name", "").strip()})
 
 
 def _page(call: Call) -> str:
@@ -135,16 +125,17 @@ def _page(call: Call) -> str:
 
 
 async def _create(call: Call) -> Done:
-    name, arguments = call.verbatim("name"), table_of(call.text("arguments"))
+    name, arguments = call.verbatim("name").strip(), table_of(call.text("arguments"))
     for key in ("x-message-ttl", "x-max-length"):
         if call.text(key):
             arguments[key] = call.number(key, maximum=2**63 - 1)
     for key in ("x-queue-type", "x-overflow", "x-dead-letter-exchange"):
-        if text := call.verbatim(key):
+        if text := call.text(key):
             arguments[key] = text
     info = QueueInfo(name, arguments=arguments)
-    await call.administration.exchanges.create_queue(call.namespace, info)
-    return Done(_page(call), f"Created the queue {name}.")
+    if not await call.administration.exchanges.create_queue(call.namespace, info):
+        raise ResourceExists(f"the queue {name} exists already, so nothing was created")
+    return Done(url("queue", namespace=call.namespace, name=name), f"Created the queue {name}.")
 
 
 async def _ask_to_purge(call: Call) -> Question:
@@ -193,7 +184,7 @@ PAGES: Final = (
     Page("queue", ops.QueueLists.topology, _queue, NAMESPACE),
 )
 ACTIONS: Final = (
-    Action("create-queue", ops.Exchanges.create_queue, _create, resource=_on_queue),
+    Action("create-queue", ops.Exchanges.create_queue, _create, resource=_on_new_queue),
     Action("purge-queue", ops.Exchanges.purge, _purge, ask=_ask_to_purge, resource=_on_queue),
     Action(
         "delete-queue", ops.Exchanges.delete_queue, _delete, ask=_ask_to_delete, resource=_on_queue

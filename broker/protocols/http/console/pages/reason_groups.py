@@ -1,4 +1,4 @@
-"""Groups the reasons of dead letters that differ only in ids and numbers."""
+"""Groups the reasons of dead letters that differ only in ids and numbers other than error codes."""
 
 from __future__ import annotations
 
@@ -13,6 +13,11 @@ ESCAPE: Final = "!"
 MAX_PATTERNS: Final = 20
 """The number of groups, largest first, that may join several reasons."""
 _WORD: Final = re.compile(r"([^\W_]+(?:[-_.][^\W_]+)*)")
+_CODE: Final = re.compile(
+    r"(?i:\b(?:https?(?:/[\d.]+)?|status|(?:status_?|error_?)?code|errno|error|sqlstate))"
+    r"\W{0,3}(\d{1,5})\b|\b([45]\d\d) [A-Z][a-z]"
+)
+"""A number after a word such as `HTTP` or `code`, or a status with its phrase: `404 Not Found`."""
 
 
 class ReasonGroup(NamedTuple):
@@ -24,10 +29,10 @@ class ReasonGroup(NamedTuple):
 
 def grouped(reasons: Iterable[str]) -> list[ReasonGroup]:
     counts = Counter(reasons)
-    similar: dict[tuple[str | None, ...], list[str]] = {}
+    similar: dict[tuple[object, ...], list[str]] = {}
     for reason in counts:
         parts = (None if any(map(str.isdigit, one)) else one for one in _WORD.split(reason))
-        similar.setdefault(tuple(parts), []).append(reason)
+        similar.setdefault((*parts, *_CODE.findall(reason)), []).append(reason)
     groups: list[ReasonGroup] = []
     tried = 0
     for alike in sorted(similar.values(), key=lambda one: -sum(counts[x] for x in one)):

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from broker.api.internal_topics import QUEUE_SUBSCRIPTION
 from broker.api.transactions import id_named_in
 from broker.protocols.http.console import formats
 from broker.protocols.http.console.listing import Listing
@@ -199,11 +200,20 @@ async def _clear(call: Call) -> Done:
     return Done(_page(call), f"Cleared the backlog of {name}. This discarded {lost}.")
 
 
+async def _with_queue(call: Call) -> str:
+    """Name the queue that ends with the subscription, if there is one."""
+    if call.resource.subscription == QUEUE_SUBSCRIPTION:
+        with suppress(MagnetarError):
+            if queue := (await call.administration.topics.stats(call.topic)).queue:
+                return f" and the queue {queue}"
+    return ""
+
+
 async def _ask_to_delete(call: Call) -> Question:
     stats = await _stats(call)
     consumers = counted(len({one.name for one in stats.consumers}), "consumer")
     return Question(
-        f"Delete the subscription {stats.name}?",
+        f"Delete the subscription {stats.name}{await _with_queue(call)}?",
         f"This gives up its backlog of {counted(_backlog(stats), 'message')}, and"
         f" disconnects {consumers}. It cannot be undone.",
         "Delete subscription",
@@ -211,11 +221,11 @@ async def _ask_to_delete(call: Call) -> Question:
 
 
 async def _delete(call: Call) -> Done:
-    name, lost = call.resource.subscription, ""
+    name, lost, queue = call.resource.subscription, "", await _with_queue(call)
     with suppress(MagnetarError):
         lost = f" This discarded {counted(_backlog(await _stats(call)), 'message')}."
     await call.administration.subscriptions.delete(call.topic, name, force=True)
-    return Done(url("topic", topic=call.topic), f"Deleted the subscription {name}.{lost}")
+    return Done(url("topic", topic=call.topic), f"Deleted the subscription {name}{queue}.{lost}")
 
 
 PAGES: Final = (

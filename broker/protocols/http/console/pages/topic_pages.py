@@ -279,10 +279,12 @@ def _stored(stats: TopicStats) -> str:
 
 async def _ask_to_delete(call: Call) -> Question:
     stats = await call.administration.topics.stats(call.topic)
-    stored = _stored(stats)
+    stored, subscriptions = _stored(stats), len(backlog_rows(stats)) - bool(stats.queue)
+    queue = f"the queue {stats.queue} with its bindings, " * bool(stats.queue)
+    others = counted(subscriptions, "other subscription" if stats.queue else "subscription")
     return Question(
         f"Delete {short_name(call.topic)}?",
-        f"This deletes {stored} and {counted(len(backlog_rows(stats)), 'subscription')}, and"
+        f"This deletes {queue}{stored} and {others}, and"
         " disconnects its clients. It cannot be undone.",
         "Delete topic",
     )
@@ -291,7 +293,9 @@ async def _ask_to_delete(call: Call) -> Question:
 async def _delete(call: Call) -> Done:
     topics, notice = call.administration.topics, f"Deleted {short_name(call.topic)}."
     with suppress(MagnetarError):
-        notice += f" This discarded {_stored(await topics.stats(call.topic))}."
+        stats = await topics.stats(call.topic)
+        queue = f"the queue {stats.queue} and " * bool(stats.queue)
+        notice += f" This discarded {queue}{_stored(stats)}."
     await topics.delete(call.topic, force=True)
     return Done(url("namespace", namespace=call.namespace), notice)
 
