@@ -54,6 +54,9 @@ class PeerLinks:
             self._open[name] = peer, self._connect(name, peer)
         return self._open[name][1]
 
+    def failure_since(self, name: str, time_s: float) -> str:
+        return self._open[name][1].failure_since(time_s) if name in self._open else ""
+
     def admin(self, name: str) -> Admin:
         """Return an admin client for a peer. Raises ResourceNotFound for an unknown peer."""
         return Admin(self.transport(name))

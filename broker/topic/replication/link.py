@@ -73,9 +73,12 @@ class Dialer(Protocol):
     async def may_send(self, peer: str, topic: str) -> bool:
         """Return whether the peer has messages of this topic, and replicates it to this cluster."""
 
+    def failure_since(self, peer: str, time_s: float) -> str:
+        """Return why the peer could last not be reached after that monotonic time, or ""."""
+
 
 class NoDialer:
-    """The default `Dialer`, for a broker without a network. Every method raises NotSupported."""
+    """The default `Dialer`, for a broker without a network. Every call raises NotSupported."""
 
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
         raise NotSupported("this broker cannot connect to other clusters")
@@ -91,3 +94,6 @@ class NoDialer:
 
     async def may_send(self, peer: str, topic: str) -> bool:
         raise NotSupported("this broker cannot connect to other clusters")
+
+    def failure_since(self, peer: str, time_s: float) -> str:
+        return ""

@@ -55,9 +55,13 @@ SCAN_PAGE_MESSAGES: Final = 1_000
 _log = logging.getLogger(__name__)
 
 
-def connecting_to(peer: str) -> str:
+def connecting_to(peer: str, failure: str = "") -> str:
     """Return the status text for a link whose first connection attempt is still running."""
-    return f"connecting to {peer}"
+    return f"connecting to {peer}" + (f": {failure}" if failure else "")
+
+
+def is_connecting(link: ReplicationStats) -> bool:
+    return link.waiting.partition(": ")[0] == connecting_to(link.cluster)
 
 
 def values_gap(link: ReplicationStats) -> str:
@@ -107,6 +111,9 @@ class Replicator:
         self._backoff = Backoff(replica.site.random, max_s=replica.limits.retry_max_s)
         self._problem = ""
         self._is_healthy = False
+        self._failed_s = replica.clock.monotonic_s()
+        self._lost_because = ""
+        """Why a healthy link has ended."""
         self._oldest_ms = 0
         """A lower bound for the append times in the backlog, or 0 if unknown."""
         self._dated: TopicPosition | None = None
@@ -155,6 +162,7 @@ class Replicator:
         except Exception as error:
             was_healthy, self._is_healthy = self._is_healthy, False
             if was_healthy and isinstance(error, NotOwner | ConnectionFailed):
+                self._lost_because = str(error)
                 return  # the peer's topic may only be moving; the next attempt will show
             if not self._problem:
                 _log.warning(
@@ -164,7 +172,8 @@ class Replicator:
                     error,
                     exc_info=not isinstance(error, MagnetarError),
                 )
-            self._problem = f"cannot send to {self._peer}: {error}"
+            self._problem = str(error) or repr(error)
+            self._failed_s = self._replica.clock.monotonic_s()
 
     async def _connect_and_send(self) -> None:
         replica = self._replica
@@ -210,6 +219,7 @@ class Replicator:
             )
         finally:
             self.sender = None
+            self._failed_s, self._lost_because = replica.clock.monotonic_s(), ""
             self.values.disconnected()
             link.close()
 
@@ -420,6 +430,13 @@ class Replicator:
             return PeerTrace(peer, "waiting", self.stats().waiting)
         return PeerTrace(peer, "confirmed")
 
+    def _why_disconnected(self) -> str:
+        """Return the newest reason, which may come from an attempt that is still retrying."""
+        failure = self._replica.site.dialer.failure_since(self._peer, self._failed_s)
+        if self._problem:
+            return f"cannot send to {self._peer}: {failure or self._problem}"
+        return connecting_to(self._peer, failure or self._lost_because)
+
     def stats(self) -> ReplicationStats:
         if self.removed_at_peer_ms and self._is_drained:
             dropped = self.cursor.dropped_messages
@@ -433,7 +450,7 @@ class Replicator:
         first, logged = self.cursor.confirmed.ordinal, self._logged_messages()
         messages, lags = logged + self._delayed_messages(), self.changes.lags()
         age_ms = clock.wall_ms() - self._oldest_ms if messages and self._oldest_ms else 0
-        waiting = sender.waiting if sender else self._problem or connecting_to(self._peer)
+        waiting = sender.waiting if sender else self._why_disconnected()
         if self._delayed.is_pending and not waiting:
             waiting = f"the restored delayed messages are being compared with {self._peer}"
         if (departed := self.departed or self._delayed.departed) and not waiting:

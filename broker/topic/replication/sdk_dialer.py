@@ -104,6 +104,9 @@ class SdkDialer:
         values = stats.compaction.messages if stats.compaction else 0
         return is_sender and bool(stats.entries or stats.scheduled_messages or values)
 
+    def failure_since(self, peer: str, time_s: float) -> str:
+        return self._links.failure_since(peer, time_s)
+
     async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
         reply = pb.ReplicateReply()
 

@@ -34,7 +34,9 @@ class Attempts:
         backoff: Backoff | None = None,
         *,
         is_first_contact: Callable[[], bool] = bool,
+        on_failure: Callable[[MagnetarError], None] = lambda _: None,
     ) -> None:
+        self._on_failure = on_failure
         self._is_first_contact = is_first_contact
         self._clock = clock
         self._backoff = backoff or Backoff(random)
@@ -70,6 +72,7 @@ class Attempts:
         ):
             self._give_up(self._failure)
         self._failure = failure
+        self._on_failure(failure)
         wait_s = 0.0 if again_at_once else self._backoff.next_s()
         if left_s is not None and left_s <= wait_s:
             self._give_up(failure)

@@ -271,6 +271,7 @@ class Connections:
         )
         self._reached_broker = self._was_accepted = False
         self._wrong_ports: set[str] = set()
+        self._last_failure = -math.inf, ""
         self.next_seed = 0
         """The index, among its site's addresses, of the broker that responded last."""
         self._next_watched = 0
@@ -379,6 +380,7 @@ class Connections:
                 if refusal is not None and cut_short and isinstance(error, OperationTimeout):
                     raise refusal from error
                 refusal = error
+                self._note_failure(error)
                 pause_s = backoff.next_s()
                 in_time = deadline_s is None or self.clock.monotonic_s() + pause_s < deadline_s
                 if not (self._was_accepted and in_time and retries.allow(error)):
@@ -723,7 +725,20 @@ class Connections:
             deadline_s,
             self.backoff(),
             is_first_contact=lambda: not self._reached_broker,
+            on_failure=self._note_failure,
         )
+
+    def _note_failure(self, failure: Exception) -> None:
+        if isinstance(failure, LinkLost | OperationTimeout | Unauthorized):
+            self._last_failure = self.clock.monotonic_s(), str(failure)
+
+    def failure_since(self, time_s: float) -> str:
+        """Return why a broker could last not be reached after that time, or "".
+
+        It shows why an operation waits, long before that gives up.
+        """
+        failed_s, reason = self._last_failure
+        return reason if failed_s >= time_s else ""
 
     def attempts_for(self, seconds: float | None = None) -> Attempts:
         """Return the retry state for a new operation.

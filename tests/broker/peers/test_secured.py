@@ -138,3 +138,24 @@ async def test_wrong_credentials_are_explained_and_can_be_corrected(both, tmp_pa
     await east.admin.topics.stats("t")
     await east.admin.clusters.update("west", token=ROOT, tls_trust_certs=west.guest.trust_certs)
     await eventually(lambda: west.admin.topics.get("t"))
+
+
+async def test_a_link_says_why_it_is_still_connecting(both, monkeypatch):
+    monkeypatch.setattr("broker.topic.replication.sdk_dialer.OPEN_S", 3_600)
+    monkeypatch.setattr("broker.peers.links.CALL_S", 3_600)
+    east, _ = both
+
+    async def status() -> str:
+        return (await east.admin.topics.stats("t")).replication[0].waiting
+
+    async def names_certificate() -> bool | str:
+        text = await status()
+        return ("to west: " in text and "certificate" in text.lower()) or text
+
+    async with client(east, ROOT) as root:
+        await (await root.create_producer("t")).send(b"1")
+    await eventually(status, "")
+
+    await east.admin.clusters.update("west", tls_trust_certs=east.guest.trust_certs)
+
+    await eventually(names_certificate, True)

@@ -150,6 +150,9 @@ class ResizeBroker(SiteBroker):
             lambda there: there.resizing.follow_peer(shape.name, layout, shape.partitions),
         )
 
+    def failure_since(self, peer: str, time_s: float) -> str:
+        return ""
+
     async def may_send(self, peer: str, topic: str) -> bool:
         async def has_messages(there: ResizeBroker) -> bool:
             try:

@@ -72,6 +72,9 @@ class SiteBroker(BrokerProcess):
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
         """Do nothing, because the peer's application creates the topic."""
 
+    def failure_since(self, peer: str, time_s: float) -> str:
+        return ""
+
     async def has_deleted(self, peer: str, topic: str, created_ms: int) -> bool:
         return False
 

@@ -21,7 +21,7 @@ from broker.service.administration.sites.origin_comparison import OriginComparis
 from broker.service.administration.topics.routed import Topics
 from broker.service.broker import Broker
 from broker.topic.replication.layout_order import WAITS_FOR_RESIZE
-from broker.topic.replication.replicator import connecting_to, values_gap
+from broker.topic.replication.replicator import is_connecting, values_gap
 from broker.topic.replication.value_replicator import COMPARING
 from magnetar.admin.topic_values import FailoverStatus, OriginStats, SubscriptionLag, TopicStats
 from magnetar.admin.transport import Transport
@@ -282,7 +282,7 @@ def _lagging(topics: Sequence[TopicStats]) -> dict[tuple[str, str, str], Subscri
 
 def _broken_link(topic: TopicStats) -> str:
     for link in topic.replication:
-        if link.waiting == connecting_to(link.cluster):
+        if is_connecting(link):
             return f"is {link.waiting}"
         if not link.connected:
             return f"is not connected to {link.cluster}: {link.waiting}"
