@@ -423,6 +423,7 @@ class BookieNode:
             free_bytes=self.storage.space.rough_free_bytes,
             total_bytes=self.storage.disk.total_bytes(),
             stalling_turn_ms=PROCESS_TURNS.stalling_turn_ms,
+            lost_after_ms=round(self.settings.repair.lost_after_s * 1000),
         )
         if self._admin_address is not None and self.settings.advertised is not None:
             admin = Address(self.settings.advertised.host, self._admin_address.port)

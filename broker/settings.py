@@ -926,8 +926,14 @@ class BrokerLimits:
     topic_scan_reads_per_second: float = 50.0
     """Topic records read per second by the scan of unloaded topics."""
     topic_scan_loads_per_second: float = setting(
-        5.0, 0.1, 10_000, "Topics loaded per second by the scan of unloaded topics."
+        5.0,
+        0.1,
+        10_000,
+        "Topics loaded per second by the scan of unloaded topics, and for their figures after"
+        " their broker's crash.",
     )
+    orphan_scan_interval_s: float = 2.0
+    """Pause between two checks for topics whose figures were lost with their owner."""
     schedule_scan_interval_s: float = 5.0
     """Pause between two scans for topics that have scheduled messages but no owner."""
     schedule_scan_reads_per_second: float = 200.0

@@ -46,11 +46,13 @@ class BookieRegistration:
     """The size of the bookie's disk, or 0 if unknown."""
     stalling_turn_ms: int = 0
     """The longest turn of the bookie's event loop, while it has many long ones."""
+    lost_after_ms: int = 0
+    """How long it waits before it copies the entries of a bookie that is down, or 0 if unknown."""
 
 
 def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
     """Encode a registration that belongs to the given session."""
-    turn_ms = registration.stalling_turn_ms
+    turn_ms, lost_after_ms = registration.stalling_turn_ms, registration.lost_after_ms
     return encode_record(
         {
             "id": registration.bookie_id,
@@ -66,6 +68,7 @@ def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
             **({"free_bytes": registration.free_bytes} if registration.free_bytes else {}),
             **({"total_bytes": registration.total_bytes} if registration.total_bytes else {}),
             **({"stalling_turn_ms": turn_ms} if turn_ms else {}),
+            **({"lost_after_ms": lost_after_ms} if lost_after_ms else {}),
         },
         registration.unknown_fields,
     )
@@ -92,6 +95,7 @@ def decode_bookie(value: bytes) -> BookieRegistration:
         free_bytes=reader.number("free_bytes", 0),
         total_bytes=reader.number("total_bytes", 0),
         stalling_turn_ms=reader.number("stalling_turn_ms", 0),
+        lost_after_ms=reader.number("lost_after_ms", 0),
         unknown_fields=reader.rest(),
     )
 

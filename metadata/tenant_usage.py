@@ -28,6 +28,8 @@ class BrokerUsage:
     """
     throttled: tuple[int, ...] = ()
     """The indexes of the rates of which it uses its whole share."""
+    lacks_topics: bool = False
+    """Whether the sizes of some topics of its inventory are not known yet."""
 
 
 UsageReport = Mapping[str, BrokerUsage]
@@ -41,6 +43,7 @@ def encode_usage(report: UsageReport) -> bytes:
             "memory_topics": one.memory_topics,
             "rates": [*one.rates],
             "throttled": [*one.throttled],
+            **({"lacks_topics": True} if one.lacks_topics else {}),
         }
         for tenant, one in report.items()
     }
@@ -60,6 +63,7 @@ def _usage(fields: Any) -> BrokerUsage:
         reader.number("memory_topics"),
         reader.numbers("rates"),
         reader.numbers("throttled"),
+        reader.flag("lacks_topics"),
     )
 
 

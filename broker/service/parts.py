@@ -73,6 +73,7 @@ from broker.service.monitoring.departures import Departures
 from broker.service.monitoring.history import BrokerHistory
 from broker.service.monitoring.inventory import TopicInventory
 from broker.service.monitoring.ledger_census import LedgerCensus
+from broker.service.monitoring.orphans import Orphans
 from broker.service.monitoring.stored_states import StoredStates
 from broker.service.monitoring.tenant_usage import TenantUsageExchange
 from broker.service.port_memory import PortMemory
@@ -544,6 +545,9 @@ class BrokerParts:
             background=self.background,
             reads_per_second=rate,
         )
+        self.orphans = Orphans(
+            self.inventory, self.registry, self.ownership, self.background, settings.limits
+        )
         self.stored_states = StoredStates(
             self.inventory,
             self.ownership,
@@ -556,6 +560,7 @@ class BrokerParts:
             limits=self.tenant_limits,
             quotas=self._tenant_quotas,
             inventory=self.inventory,
+            orphans=self.orphans,
             directory=self.directory,
             broker_id=settings.broker_id,
             clock=clock,
@@ -566,6 +571,7 @@ class BrokerParts:
             self.connections,
             clock,
             directory=self.directory,
+            orphans=self.orphans,
             cpu_s=self._context.cpu_s,
             resident_bytes=self._context.resident_bytes,
         )

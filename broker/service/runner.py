@@ -90,6 +90,7 @@ class BrokerRunner:
         parts.departures.brokers_changed()
         self._cancels.append(parts.directory.on_change(parts.departures.brokers_changed))
         self.spawn(parts.inventory.run(), "inventory")
+        self.spawn(parts.orphans.run(), "orphans")
         self.spawn(parts.tenant_usage.run(), "tenant usage")
         self.spawn(parts.history.run(), "history")
         self.spawn(keep_ages(parts.registry, self._context.clock), "ages of backlogs")

@@ -19,6 +19,7 @@ TIMERS = {
     BrokerSettings: {
         "limits.maintenance_interval_s": HOUR_S,
         "limits.topic_scan_interval_s": 30 * DAY_S,
+        "limits.orphan_scan_interval_s": DAY_S,
         "limits.schedule_scan_interval_s": HOUR_S,
         "limits.replication.scan_interval_s": HOUR_S,
         "limits.relist_interval_s": DAY_S,

@@ -31,6 +31,10 @@ BROKER_METRICS: Final = MetricTable(
         "State": {
             "serving": "1 while this broker is registered and serves clients.",
             "topics": "Topics loaded on this broker.",
+            "unknown_topics": "Topics and partitions that all metrics lack, because their owner"
+            " has died and no broker has loaded them again. Each counts at one broker.",
+            "listing_topics": "1 while this broker reads its share of the unloaded topics, after a"
+            " broker has joined or left. The metrics may lack some of them meanwhile.",
             "subscriptions": "Subscriptions of the loaded topics.",
             "producers": "Connected producers.",
             "consumers": "Connected consumers.",
@@ -215,6 +219,8 @@ class BrokerMetrics(Collector):
             "admin_calls_total": sum(one.admin_calls for one in handlers),
             "admin_failed_calls_total": sum(one.admin_failed_calls for one in handlers),
             "serving": broker.serving,
+            "unknown_topics": len(broker.parts.orphans.names()),
+            "listing_topics": broker.inventory.is_catching_up,
         }
         for sums in _sums(topics, [state for _, state in unloaded]):
             _add(values, sums)

@@ -80,6 +80,7 @@ from broker.service.administration.transactions.routed import Transactions
 from broker.service.broker import Broker
 from broker.service.restoring.runner import TopicRestores
 from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 from serverlib.runtime.tls import TlsSettings
 from tenants.policies import TopicPolicies
@@ -130,6 +131,11 @@ def administration_of(
         with acting_as(SYSTEM):
             await topics.topics.finish_deletion(topic)
 
+    async def load_orphan(topic: str) -> None:
+        with acting_as(SYSTEM):
+            await routing.at_owner(TopicName.parse(topic), lambda at, full: at.topics.stats(full))
+
+    broker.parts.orphans.load = load_orphan
     broker.parts.topic_scanner.expire = ExpiryScanner(
         broker=broker,
         store=store,

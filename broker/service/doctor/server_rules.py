@@ -6,6 +6,7 @@ words what to start, and its command shows the state of the servers.
 
 from __future__ import annotations
 
+import math
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -67,6 +68,8 @@ class Servers:
     older_objects: Sequence[OlderObjects] = ()
     marks: Mapping[BookieId, BookieMark] = field(default_factory=dict)
     """What the bookies last reported, including the addresses of those that are down."""
+    down_for_s: Mapping[BookieId, float] = field(default_factory=dict)
+    """How long each bookie has been down, where that is known."""
 
 
 def of_servers(servers: Servers) -> Iterator[Finding]:
@@ -96,7 +99,7 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
             "start bookies, or free disk space",
             _LIST_BOOKIES,
         )
-    yield from _of_ledgers(servers.ledgers or LedgerCounts(), servers.unclaimed_ledgers)
+    yield from _of_ledgers(servers)
     yield from _of_older_objects(servers.older_objects)
     yield from _of_connections(servers.brokers, roster)
     yield from _of_protocols(servers.brokers)
@@ -161,7 +164,30 @@ def _of_connections(brokers: Sequence[BrokerRegistration], roster: Roster) -> It
             )
 
 
-def _of_ledgers(ledgers: LedgerCounts, unclaimed: int) -> Iterator[Finding]:
+def repair_outlook(servers: Servers) -> str:
+    """Say when the ledgers that lack copies get them."""
+    ledgers, roster = servers.ledgers or LedgerCounts(), servers.roster
+    remedy = "until a bookie returns or another one is added"
+    if ledgers.without_spare == ledgers.short:
+        return f"no bookie can take their copies, so nothing is copied {remedy}"
+    rest = f"; {ledgers.without_spare:,} of them wait {remedy}" if ledgers.without_spare else ""
+    staying = roster.running.keys() | roster.leaving
+    down = [one for one in servers.bookies if one not in staying and ledgers.by_bookie[one]]
+    lost_after_s = max((one.lost_after_ms for one in roster.running.values()), default=0) / 1000
+    if not lost_after_s or any(one not in servers.down_for_s for one in down):
+        wait = duration(lost_after_s) if lost_after_s else "the time in repair.lost_after_s"
+        return f"copying begins when a bookie has been down for {wait}{rest}"
+    waits = [
+        f"copying begins in about {duration(math.ceil(left_s))}, unless {one} returns"
+        for one in down
+        if (left_s := lost_after_s - servers.down_for_s[one]) > 0
+    ]
+    begun = ["the bookies are copying them"] * (not down or len(waits) < len(down))
+    return "; ".join(begun + waits) + rest
+
+
+def _of_ledgers(servers: Servers) -> Iterator[Finding]:
+    ledgers, unclaimed = servers.ledgers or LedgerCounts(), servers.unclaimed_ledgers
     if ledgers.unreadable:
         yield Finding(
             CRITICAL,
@@ -177,7 +203,7 @@ def _of_ledgers(ledgers: LedgerCounts, unclaimed: int) -> Iterator[Finding]:
             Code.LEDGERS_UNDER_REPLICATED,
             f"ledgers with too few copies: {ledgers.short}",
             "their messages survive fewer lost disks",
-            "keep enough bookies running, and they repair it; `magnetar fsck` lists the ledgers",
+            f"{repair_outlook(servers)}; `magnetar fsck` lists the ledgers",
             magnetar("fsck --repair"),
         )
     if ledgers.misplaced:

@@ -311,10 +311,9 @@ def without_figures(first: str, count: int) -> Finding:
     return Finding(
         severity=NOTE,
         code=Code.NOT_CHECKED,
-        problem=f"{name}{others} could not be checked: not loaded, and no figures were stored at"
-        " an unload",
-        effect="a backlog, or a failure to load, is not reported",
-        remedy="examine each by its name; the console marks them as `figures incomplete`",
+        problem=f"{name}{others} could not be checked: not loaded since the last owner ended",
+        effect="totals are too low, and a backlog or a failure to load is not reported",
+        remedy="wait while the brokers load them again, or examine each by its name",
         command=magnetar("doctor", name),
         topic=first,
     )

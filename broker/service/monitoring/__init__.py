@@ -1,8 +1,9 @@
 """What a broker keeps in memory for the console, `magnetar doctor` and the metrics.
 
-Nothing here loads a topic. Only `tenant_usage` and `server_events` write to the metadata.
+Only `orphans` loads topics. Only `tenant_usage` and `server_events` write to the metadata.
 
 - `inventory`: follows the records of this broker's share of all topics, loaded or not
+- `orphans`: has those loaded again whose owner died, and with it their figures
 - `stored_states`: reads what features have stored in the unloaded ones
 - `usage`: one row of figures for each topic
 - `lags`: the lag of each subscription and group, and the ages of their backlogs

@@ -11,6 +11,7 @@ from broker.access.connections import ConnectionRegister
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.service.monitoring.inventory import TopicInventory
 from broker.service.monitoring.lags import BACKLOGS_PER_TURN
+from broker.service.monitoring.orphans import Orphans
 from broker.service.monitoring.topic_history import TopicHistories
 from broker.topic.meters import Meters
 from magnetar.runtime.clock import Clock
@@ -41,11 +42,13 @@ class BrokerSample(NamedTuple):
     cpu_percent: float = 0.0
     resident_bytes: int = 0
     """The process's use of one core, and of memory. They are 0 if unknown, and in a sum."""
+    lacks_topics: bool = False
+    """Whether the figures of some topics were unknown, as after their owner's crash."""
 
     @property
     def is_incomplete(self) -> bool:
-        """Whether a sum lacks a broker, which has stopped since or does not respond."""
-        return self.reporting_brokers < self.registered_brokers
+        """Whether a sum lacks topics, or a broker that has stopped since or does not respond."""
+        return self.lacks_topics or self.reporting_brokers < self.registered_brokers
 
 
 class BrokerHistory:
@@ -57,10 +60,12 @@ class BrokerHistory:
         clock: Clock,
         *,
         directory: BrokerDirectory,
+        orphans: Orphans,
         cpu_s: Callable[[], float] | None,
         resident_bytes: Callable[[], int] | None,
     ) -> None:
         self._directory = directory
+        self._orphans = orphans
         self._cpu_s = cpu_s or float
         self._resident_bytes = resident_bytes or int
         self._sampled_cpu_s = self._cpu_s()
@@ -86,6 +91,7 @@ class BrokerHistory:
 
     async def sample(self) -> None:
         time_ms = round(self._clock.wall_ms() / INTERVAL_MS) * INTERVAL_MS
+        lacks_topics = self._orphans.are_missing()
         topics, backlog, size_bytes = self._registry.all(), 0, 0
         async for name, state in in_turns([*self._inventory.unloaded()]):
             if self._registry.get(name) is None:
@@ -110,6 +116,7 @@ class BrokerHistory:
                 registered_brokers=len(self._directory.all()),
                 cpu_percent=100 * (self._sampled_cpu_s - before_s) / elapsed_s,
                 resident_bytes=self._resident_bytes(),
+                lacks_topics=lacks_topics,
             )
         )
         await self._connections.measure_rates(elapsed_s)
@@ -152,6 +159,7 @@ def sum_of_brokers(histories: Iterable[Iterable[BrokerSample]]) -> list[BrokerSa
                     topics=one.topics + other.topics,
                     registered_brokers=max(one.registered_brokers, other.registered_brokers),
                     reporting_brokers=one.reporting_brokers + other.reporting_brokers,
+                    lacks_topics=one.lacks_topics or other.lacks_topics,
                     publish_latencies=tuple(
                         map(add, one.publish_latencies, other.publish_latencies, strict=False)
                     ),

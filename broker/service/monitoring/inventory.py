@@ -23,6 +23,7 @@ from typing import Final
 from broker.api.internal_topics import is_reserved
 from broker.cluster.ownership.ownership import preferred
 from magnetar.errors import MagnetarError, MetadataError, NotFound
+from magnetar.ids import BrokerId
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerDirectory
 from metadata.cached import CachedStore
@@ -88,7 +89,7 @@ class TopicInventory:
         store: MetadataStore,
         cache: CachedStore,
         directory: BrokerDirectory,
-        broker_id: str,
+        broker_id: BrokerId,
         background: BackgroundWork,
         reads_per_second: float,
     ) -> None:
@@ -108,20 +109,38 @@ class TopicInventory:
         self._root = _Node("", self._tenants.watch_list, self._read_tenants)
         self._unwatched: dict[_Node, None] = {}
         self._stale: dict[_Node, None] = {}
-        self._unread: set[_Node] = set()
+        self._unread = {self._root}
+        self._reassigned: set[_Node] = set()
+        """The namespaces that were not listed since the brokers changed."""
+        self._has_new_share = True
         self._work = asyncio.Event()
         self._is_awaited = asyncio.Event()
         self._is_awaited.set()
         self._settled = asyncio.Event()
         self._settled.set()
         self._brokers: tuple[object, ...] = ()
+        self.brokers_changed_s = self._clock.monotonic_s()
         self._known: dict[str, InventoryTopic] = {}
+        self._without_figures: dict[str, InventoryTopic] = {}
         self._stored_bytes: dict[str, int] = {}
 
     @property
     def complete(self) -> bool:
-        """Whether every record has been read at least once."""
-        return not self._unread
+        """Whether every record of the current share has been read at least once."""
+        has_joined = self._directory.get(self._broker_id) is not None
+        return has_joined and not (self._unread or self._reassigned)
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether it is incomplete because the brokers have changed, not because topics are new."""
+        return self._has_new_share and not self.complete
+
+    def get(self, name: str) -> InventoryTopic | None:
+        return self._known.get(name)
+
+    def without_figures(self) -> Collection[InventoryTopic]:
+        """Return the topics and partitions that are loaded somewhere, or whose owner has died."""
+        return self._without_figures.values()
 
     def topics(self) -> list[InventoryTopic]:
         return list(self._known.values())
@@ -159,6 +178,7 @@ class TopicInventory:
                     async with asyncio.timeout(COLLECT_S):
                         await self._is_awaited.wait()
                 await self._read_all()
+                self._has_new_share = self.is_catching_up
                 self._work.clear()
                 self._is_awaited.clear()
                 self._settled.set()
@@ -190,6 +210,7 @@ class TopicInventory:
         return len(some)
 
     async def _read(self, node: _Node) -> None:
+        brokers = self._brokers
         try:
             await node.read(node)
         except MetadataError:
@@ -198,6 +219,8 @@ class TopicInventory:
         except MagnetarError as error:
             _log.warning("%s is missing from the lists of topics: %s", node.name, error)
         self._unread.discard(node)
+        if brokers == self._brokers:
+            self._reassigned.discard(node)
 
     def _fired(self, node: _Node) -> None:
         node.has_fired = True
@@ -224,10 +247,12 @@ class TopicInventory:
     def _brokers_changed(self) -> None:
         brokers = tuple((one.broker_id, one.draining, one.level) for one in self._directory.all())
         if brokers != self._brokers:
-            self._brokers = brokers
+            self._brokers, self._has_new_share = brokers, True
+            self.brokers_changed_s = self._clock.monotonic_s()
             for tenant in self._root.children.values():
                 for namespace in tenant.children.values():
-                    self._changed(namespace)
+                    self._reassigned.add(namespace)
+                    self._enqueue(self._stale, namespace)
 
     # --- the tree
 
@@ -246,6 +271,7 @@ class TopicInventory:
         self._unwatched.pop(node, None)
         self._stale.pop(node, None)
         self._unread.discard(node)
+        self._reassigned.discard(node)
         self._set_known(node.name, None)
 
     def _set_known(self, name: str, topic: InventoryTopic | None) -> None:
@@ -254,6 +280,10 @@ class TopicInventory:
             self._known.pop(name, None)
         else:
             self._known[name] = topic
+        if topic is None or topic.unloaded or topic.partitions:
+            self._without_figures.pop(name, None)
+        else:
+            self._without_figures[name] = topic
         growth = (topic.stored_bytes if topic else 0) - (before.stored_bytes if before else 0)
         if growth and not is_reserved(parsed := TopicName.parse(name)):
             self._stored_bytes[parsed.tenant] = self.stored_bytes(parsed.tenant) + growth

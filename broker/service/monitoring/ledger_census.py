@@ -37,6 +37,8 @@ class LedgerCounts:
     misplaced: int = 0
     """The remaining ledgers with a copy that should move to another rack."""
     by_bookie: Counter[str] = field(default_factory=Counter)
+    without_spare: int = 0
+    """The part of `short` for whose missing copies there is no other writable bookie."""
 
 
 class LedgerGroups:
@@ -67,9 +69,19 @@ class LedgerGroups:
                 found.unreadable += size
             elif lacks_copies(ledger, roster):
                 found.short += size
+                found.without_spare += size * _lacks_spare(ledger, roster)
             elif has_racks and Layout.of(ledger).is_misplaced(roster):
                 found.misplaced += size
         return found
+
+
+def _lacks_spare(ledger: LedgerMetadata, roster: Roster) -> bool:
+    is_narrow = ledger.write_quorum < ledger.wanted_write_quorum
+    return any(
+        (is_narrow or not roster.running.keys() >= {*fragment.ensemble})
+        and {*roster.writable} <= {*fragment.ensemble}
+        for fragment in ledger.fragments
+    )
 
 
 def is_unreadable(ledger: LedgerMetadata, roster: Roster) -> bool:

@@ -13,10 +13,11 @@ import math
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from broker.service.monitoring.inventory import TopicInventory
+from broker.service.monitoring.orphans import Orphans
 from broker.topic.rates.rate import Bucket
 from broker.topic.rates.tenant_quota import RATES, TenantQuota, TenantQuotas
 from magnetar.errors import MagnetarError
@@ -79,6 +80,7 @@ class TenantUsageExchange:
         limits: TenantLimitsCache,
         quotas: TenantQuotas,
         inventory: TopicInventory,
+        orphans: Orphans,
         directory: BrokerDirectory,
         broker_id: BrokerId,
         clock: Clock,
@@ -87,6 +89,7 @@ class TenantUsageExchange:
         self._limits = limits
         self._quotas = quotas
         self._inventory = inventory
+        self._orphans = orphans
         self._directory = directory
         self._broker_id = broker_id
         self._clock = clock
@@ -104,6 +107,10 @@ class TenantUsageExchange:
         """Return the figure that is compared with the tenant's storage limit."""
         quota = self._quotas.get(tenant)
         return 0 if quota is None else quota.storage_bytes
+
+    def lacks_topics(self, tenant: str) -> bool:
+        """Return whether `storage_bytes` is a lower bound, as after a broker's crash."""
+        return any(one.lacks_topics for one in self.parts(tenant))
 
     def memory_topics(self, tenant: str) -> int:
         """Return the number of a tenant's non-persistent topics in the cluster."""
@@ -128,9 +135,12 @@ class TenantUsageExchange:
         """Measure, write and read once. During an outage, the others' last reports stay in use."""
         quotas = [*filter(None, map(self._quotas.get, self._limits.limited))]
         own, estimates = dict[str, BrokerUsage](), dict[str, int]()
+        orphaned = {name.split("/")[2] for name in self._orphans.names()}
         for quota in quotas:
             estimates[quota.tenant] = quota.storage_bytes
-            if (usage := await self._measure(quota)) != BrokerUsage():
+            lacks_topics = quota.tenant in orphaned or self._inventory.is_catching_up
+            usage = replace(await self._measure(quota), lacks_topics=lacks_topics)
+            if usage != BrokerUsage():
                 own[quota.tenant] = usage
         self._own = own
         try:

@@ -68,6 +68,8 @@ class TenantUsage:
         storage_bytes: The size of its topics. It is measured while the tenant has any limit.
         topics: The number of its topics and queues, counting each partition.
         users: The number of its stored users.
+        lacks_topics: Whether `storage_bytes` is only a lower bound, as it is for a while after a
+            broker's crash.
     """
 
     publish_rate_messages: int | None = None
@@ -77,6 +79,7 @@ class TenantUsage:
     storage_bytes: int | None = None
     topics: int = 0
     users: int = 0
+    lacks_topics: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -923,6 +923,7 @@ class TenantUsage(_message.Message):
     STORAGE_BYTES_FIELD_NUMBER: _builtins.int
     TOPICS_FIELD_NUMBER: _builtins.int
     USERS_FIELD_NUMBER: _builtins.int
+    LACKS_TOPICS_FIELD_NUMBER: _builtins.int
     publish_rate_messages: _builtins.int
     publish_rate_bytes: _builtins.int
     dispatch_rate_messages: _builtins.int
@@ -930,6 +931,8 @@ class TenantUsage(_message.Message):
     storage_bytes: _builtins.int
     topics: _builtins.int
     users: _builtins.int
+    lacks_topics: _builtins.bool
+    """`storage_bytes` is a lower bound."""
     def __init__(
         self,
         *,
@@ -940,10 +943,11 @@ class TenantUsage(_message.Message):
         storage_bytes: _builtins.int | None = ...,
         topics: _builtins.int = ...,
         users: _builtins.int = ...,
+        lacks_topics: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_dispatch_rate_bytes", b"_dispatch_rate_bytes", "_dispatch_rate_messages", b"_dispatch_rate_messages", "_publish_rate_bytes", b"_publish_rate_bytes", "_publish_rate_messages", b"_publish_rate_messages", "_storage_bytes", b"_storage_bytes", "dispatch_rate_bytes", b"dispatch_rate_bytes", "dispatch_rate_messages", b"dispatch_rate_messages", "publish_rate_bytes", b"publish_rate_bytes", "publish_rate_messages", b"publish_rate_messages", "storage_bytes", b"storage_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_dispatch_rate_bytes", b"_dispatch_rate_bytes", "_dispatch_rate_messages", b"_dispatch_rate_messages", "_publish_rate_bytes", b"_publish_rate_bytes", "_publish_rate_messages", b"_publish_rate_messages", "_storage_bytes", b"_storage_bytes", "dispatch_rate_bytes", b"dispatch_rate_bytes", "dispatch_rate_messages", b"dispatch_rate_messages", "publish_rate_bytes", b"publish_rate_bytes", "publish_rate_messages", b"publish_rate_messages", "storage_bytes", b"storage_bytes", "topics", b"topics", "users", b"users"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_dispatch_rate_bytes", b"_dispatch_rate_bytes", "_dispatch_rate_messages", b"_dispatch_rate_messages", "_publish_rate_bytes", b"_publish_rate_bytes", "_publish_rate_messages", b"_publish_rate_messages", "_storage_bytes", b"_storage_bytes", "dispatch_rate_bytes", b"dispatch_rate_bytes", "dispatch_rate_messages", b"dispatch_rate_messages", "lacks_topics", b"lacks_topics", "publish_rate_bytes", b"publish_rate_bytes", "publish_rate_messages", b"publish_rate_messages", "storage_bytes", b"storage_bytes", "topics", b"topics", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__dispatch_rate_bytes: _TypeAlias = _typing.Literal["dispatch_rate_bytes"]  # noqa: Y015
     _WhichOneofArgType__dispatch_rate_bytes: _TypeAlias = _typing.Literal["_dispatch_rate_bytes", b"_dispatch_rate_bytes"]  # noqa: Y015
@@ -8075,6 +8079,7 @@ class BrokerSample(_message.Message):
     REGISTERED_BROKERS_FIELD_NUMBER: _builtins.int
     CPU_PERCENT_FIELD_NUMBER: _builtins.int
     RESIDENT_BYTES_FIELD_NUMBER: _builtins.int
+    LACKS_TOPICS_FIELD_NUMBER: _builtins.int
     time_ms: _builtins.int
     incoming_per_second: _builtins.float
     outgoing_per_second: _builtins.float
@@ -8085,6 +8090,7 @@ class BrokerSample(_message.Message):
     cpu_percent: _builtins.float
     """Of one core."""
     resident_bytes: _builtins.int
+    lacks_topics: _builtins.bool
     @_builtins.property
     def publish_latencies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
@@ -8100,10 +8106,11 @@ class BrokerSample(_message.Message):
         registered_brokers: _builtins.int = ...,
         cpu_percent: _builtins.float = ...,
         resident_bytes: _builtins.int = ...,
+        lacks_topics: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "cpu_percent", b"cpu_percent", "incoming_per_second", b"incoming_per_second", "outgoing_per_second", b"outgoing_per_second", "publish_latencies", b"publish_latencies", "registered_brokers", b"registered_brokers", "resident_bytes", b"resident_bytes", "storage_bytes", b"storage_bytes", "time_ms", b"time_ms", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "cpu_percent", b"cpu_percent", "incoming_per_second", b"incoming_per_second", "lacks_topics", b"lacks_topics", "outgoing_per_second", b"outgoing_per_second", "publish_latencies", b"publish_latencies", "registered_brokers", b"registered_brokers", "resident_bytes", b"resident_bytes", "storage_bytes", b"storage_bytes", "time_ms", b"time_ms", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

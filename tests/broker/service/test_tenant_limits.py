@@ -65,7 +65,9 @@ async def test_limits_are_set_read_and_removed(two):
     await tenants.set_limits("shop", {"max_topics": None})
 
     assert await tenants.get_limits("shop") == TenantLimits(publish_rate_bytes=7)
-    assert await tenants.usage("shop") == TenantUsage(publish_rate_bytes=0, storage_bytes=0)
+    await eventually(
+        lambda: tenants.usage("shop"), TenantUsage(publish_rate_bytes=0, storage_bytes=0)
+    )
     for changes in ({"topics": 1}, {"max_topics": -1}, {"max_topics": "1"}):
         with pytest.raises(InvalidArgument):
             await tenants.set_limits("shop", changes)

@@ -111,6 +111,15 @@ def charts_of(samples: Sequence[BrokerSample], start_ms: int, end_ms: int) -> li
     shown = [sample for sample in samples if sample.time_ms >= start_ms]
     quantiles = {sample.time_ms: quantiles_ms(sample.publish_latencies) for sample in shown}
     plot = Plot(shown, start_ms, end_ms, INTERVAL_MS)
+
+    def total(chart: Chart) -> Chart:
+        if not shown or not shown[-1].is_incomplete:
+            return chart
+        lines = (line._replace(latest=f"at least {line.latest}") for line in chart.lines)
+        return chart._replace(lines=tuple(lines))
+
+    backlog = plot.chart("Backlog", {"messages": lambda sample: sample.backlog_messages})
+    storage = plot.chart("Storage", {"stored": lambda one: one.storage_bytes}, size_text, unit=1024)
     return [
         plot.rates(
             {
@@ -126,10 +135,8 @@ def charts_of(samples: Sequence[BrokerSample], start_ms: int, end_ms: int) -> li
             },
             lambda value: f"{formats.number(value)} ms",
         )._replace(period=f"percentiles over {INTERVAL_MS / 1000:g} s"),
-        plot.chart("Backlog", {"messages": lambda sample: sample.backlog_messages}),
-        plot.chart(
-            "Storage", {"stored": lambda sample: sample.storage_bytes}, size_text, unit=1024
-        ),
+        total(backlog),
+        total(storage),
     ]
 
 

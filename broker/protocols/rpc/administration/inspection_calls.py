@@ -268,6 +268,7 @@ class RemoteInspection:
                 registered_brokers=one.registered_brokers,
                 cpu_percent=one.cpu_percent,
                 resident_bytes=one.resident_bytes,
+                lacks_topics=one.lacks_topics,
             )
             for one in reply.samples
         ]

@@ -26,6 +26,13 @@ COLUMNS: Final = Columns[ClusterEvent](
 )
 
 
+async def stored_events(store: MetadataStore) -> list[ClusterEvent]:
+    try:
+        return decode_history((await store.get(paths.EVENTS)).value).events
+    except NotFound:
+        return []
+
+
 class EventListing:
     """Events name the topics of all tenants, so only superusers may list them."""
 
@@ -34,9 +41,5 @@ class EventListing:
 
     @reads("cluster.state")
     async def list(self, page: PageRequest) -> EventList:
-        try:
-            stored = decode_history((await self._store.get(paths.EVENTS)).value).events
-        except NotFound:
-            stored = []
-        events = [replace(event, text=describe(event)) for event in stored]
+        events = [replace(one, text=describe(one)) for one in await stored_events(self._store)]
         return EventList(*COLUMNS.page_of(events, replace(page, sort=page.sort or NEWEST_FIRST)))

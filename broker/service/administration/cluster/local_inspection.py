@@ -117,6 +117,7 @@ class LocalInspection:
             found = visible(filter(None, [broker.registry.get(prefix)]), "", broker.access)
             return UsageReport([usage_of_loaded(one, me, now_s) async for one in found], True)
         await broker.inventory.settle()
+        complete = broker.inventory.complete
         listed = visible(broker.inventory.topics(), prefix, broker.access)
         loaded = visible(broker.registry.all(), prefix, broker.access)
         rows = [
@@ -127,7 +128,7 @@ class LocalInspection:
         here = {one.name for one in rows}
         rows += [usage_of_listed(one) async for one in listed if one.name not in here]
         members = await self.groups.members_by_topic(prefix)
-        return UsageReport(rows, broker.inventory.complete, members)
+        return UsageReport(rows, complete, members)
 
     async def queue_figures(self, prefix: str) -> FiguresReport:
         return await self._queues.figures(prefix)

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from broker.access.context import acting_as
 from broker.api.requests import SYSTEM
+from broker.service.administration.cluster.events import stored_events
 from broker.service.administration.operation import reads
 from broker.service.administration.other_brokers import BRIEF_TIMEOUT_S
 from broker.service.administration.routing import Owner, Routing, Silent
@@ -25,7 +26,7 @@ from ledger.offload.generations import Generations
 from ledger.repair.roster import Roster
 from magnetar.admin.values import BookieInfo
 from magnetar.errors import LedgerNotFound, MetadataError, NotFound
-from magnetar.ids import LedgerId
+from magnetar.ids import BookieId, LedgerId
 from metadata.bookie_marks import marks_of
 from metadata.bookies import BookieRepository
 from metadata.ledgers import LedgerMetadata, LedgerRepository
@@ -53,6 +54,21 @@ class ClusterUsage(NamedTuple):
     silent_brokers: tuple[str, ...]
     """The brokers that sent no report. Their share of the topics is missing."""
     complete: bool
+    """False while a broker is still reading the records of its share."""
+
+    @property
+    def has_all_topics(self) -> bool:
+        return self.complete and not self.silent_brokers
+
+    @property
+    def unknown_topics(self) -> list[str]:
+        """The listed topics that lack figures."""
+        return [one.name for one in self.topics if not one.known]
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether sums over the topics are more than lower bounds."""
+        return self.has_all_topics and not self.unknown_topics
 
 
 class ClusterHistory(NamedTuple):
@@ -82,6 +98,8 @@ class ClusterView:
     @reads("cluster.diagnose")
     async def usage(self, prefix: str = "") -> ClusterUsage:
         """List the topics below `prefix` that the caller may see, without loading any."""
+        # A broker that has just started may not know any broker yet, not even itself.
+        has_joined = self._broker.directory.get(self._broker.settings.broker_id) is not None
         reports, silent = await self._routing.at_every_broker(
             lambda broker, _name: broker.inspection.usage(prefix, with_queues=False)
         )
@@ -91,7 +109,7 @@ class ClusterView:
             members.update(report.group_members)
         if members:
             topics = [one._replace(consumers=one.consumers + members[one.name]) for one in topics]
-        return ClusterUsage(topics, silent, all(one.complete for one in reports))
+        return ClusterUsage(topics, silent, has_joined and all(one.complete for one in reports))
 
     @reads("cluster.state")
     async def history(self) -> ClusterHistory:
@@ -194,7 +212,20 @@ class ClusterView:
             ack_quorum=(await self._broker.resolver.of_cluster()).ack_quorum,
             older_objects=older,
             marks=await marks_of(self._store, bookies),
+            down_for_s=await self._down_for_s({*bookies} - running.keys()),
         )
+
+    async def _down_for_s(self, down: set[BookieId]) -> dict[BookieId, float]:
+        events = await stored_events(self._store) if down else []
+        changes = (one for one in events if one.kind in ("bookie_joined", "bookie_left"))
+        ordered = sorted(changes, key=lambda one: (one.time_ms, one.kind == "bookie_left"))
+        last = {BookieId(one.subject): one for one in ordered}
+        now_ms = self._broker.clock.wall_ms()
+        return {
+            name: (now_ms - event.time_ms) / 1000
+            for name, event in last.items()
+            if name in down and event.kind == "bookie_left"
+        }
 
     @reads("cluster.get")
     async def bookie_usage(self) -> list[BookieInfo]:

@@ -19,7 +19,7 @@ from broker.service.administration.groups.listing import GroupListing
 from broker.service.administration.operation import reads
 from broker.service.administration.partitions.automatic_resizing import AutomaticResizing
 from broker.service.administration.queues.lists import QueueLists, sum_of_unroutable
-from broker.service.administration.routing import Routing, Silent
+from broker.service.administration.routing import Owner, Routing, Silent
 from broker.service.administration.tenants.limits import AdministeredLimits
 from broker.service.administration.topics.merging import sum_of_topics
 from broker.service.administration.topics.routed import Topics
@@ -40,11 +40,17 @@ from broker.service.doctor import (
 from broker.service.doctor.findings import LAGGING_S, NOTE, Code, counted, short_name, worst_first
 from broker.service.doctor.server_rules import Servers, not_checked
 from broker.service.monitoring.usage import base_name
-from broker.topic.replication.replicator import connecting_to
+from broker.topic.replication.replicator import is_connecting
 from ledger.reader import LOST
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import TopicStats
-from magnetar.errors import InvalidArgument, MagnetarError, MetadataError, TopicNotFound
+from magnetar.errors import (
+    ConnectionFailed,
+    InvalidArgument,
+    MagnetarError,
+    MetadataError,
+    TopicNotFound,
+)
 from magnetar.topic import TopicName
 from metadata.replication_lag import PeerLag, by_peer
 
@@ -85,11 +91,15 @@ class Diagnosis:
 
     @reads("cluster.diagnose")
     async def findings(
-        self, topic: str = "", census_wait_s: float = CENSUS_WAIT_S, *, with_gaps: bool = True
+        self,
+        topic: str = "",
+        census_wait_s: float = CENSUS_WAIT_S,
+        usage: ClusterUsage | None = None,
     ) -> list[Finding]:
         """Return the findings for one topic, or for all that the caller may see, worst first.
 
-        A caller that lists all topics anyway passes `with_gaps=False`, and adds `gaps_in` itself.
+        A caller that has just listed all topics passes their `usage`. It then gets no findings
+        about configs and permissions, which take many reads.
         """
         if topic:
             await self._broker.permit(require_principal(), STATS, Resource.named(topic=topic))
@@ -100,12 +110,12 @@ class Diagnosis:
             reason = str(error) or f"no response within {METADATA_TIMEOUT_S:g} s"
             return [server_rules.metadata_unavailable(f"the metadata store is down: {reason}")]
         base = topic and TopicName.parse(topic).base.full
-        servers, (reports, silent), of_named, gaps, outdated, limited = await asyncio.gather(
+        is_thorough = usage is None
+        servers, (reports, silent, gaps), of_named, outdated, limited = await asyncio.gather(
             self._cluster.servers(census_wait_s),
-            self._routing.at_every_broker(lambda broker, _: broker.inspection.symptoms(base)),
+            self._symptoms(base, usage),
             self._of_named(topic),
-            self._gaps(with_gaps and not topic),
-            self._outdated_configs(topic, with_gaps),
+            self._outdated_configs(topic, is_thorough),
             self._at_limits(topic, base),
         )
         found = [*self._of_servers(servers, silent), *of_named, *gaps, *outdated, *limited]
@@ -114,9 +124,9 @@ class Diagnosis:
         found += _of_refusals(reports, known=found)
         if not topic:
             found += await self._of_backups()
-            if with_gaps:
+            if is_thorough:
                 found += await self._inactive_permissions()
-            found += await self._of_suspects(reports, silent)
+            found += await self._of_suspects(reports, is_partial=bool(silent or gaps))
         for unroutable in sum_of_unroutable(report.unroutable for report in reports):
             found += queue_rules.of_unroutable(unroutable, self._broker.clock.wall_ms())
         found = worst_first(await self._queues.as_queues(_only_causes(found, of_features), silent))
@@ -163,13 +173,13 @@ class Diagnosis:
         if servers.ledgers is None:
             yield not_checked("the copies of the ledgers", "they are still being counted", NOTE)
 
-    async def _of_suspects(self, reports: Sequence[Symptoms], silent: Silent) -> list[Finding]:
+    async def _of_suspects(self, reports: Sequence[Symptoms], is_partial: bool) -> list[Finding]:
         """Return the problems of the topics that the brokers have ranked worst, without notes."""
         suspects = _whole_topics(stats for report in reports for stats in report.topics)
         if any(stats.groups for stats in suspects):
             suspects = [*await self._groups.with_members(suspects)]
         is_truncated = any(len(report.topics) >= MAX_SUSPECTS for report in reports)
-        found = self._of_topics(suspects, is_partial=is_truncated or bool(silent))
+        found = self._of_topics(suspects, is_partial=is_truncated or is_partial)
         return [finding for finding in found if finding.severity != NOTE]
 
     async def _of_backups(self) -> list[Finding]:
@@ -191,8 +201,22 @@ class Diagnosis:
             found.append(not_checked("some permissions", str(error) or "timeout", NOTE))
         return found
 
-    async def _gaps(self, is_wanted: bool) -> list[Finding]:
-        return gaps_in(await self._cluster.usage()) if is_wanted else []
+    async def _symptoms(
+        self, topic: str, usage: ClusterUsage | None
+    ) -> tuple[list[Symptoms], Silent, list[Finding]]:
+        """Return the brokers' reports, the brokers without one, and notes about what they lack.
+
+        The usage comes first, so a topic that loads in between is in a report or in a note.
+        """
+        if usage is None and not topic:
+            usage = await self._cluster.usage()
+
+        async def ask(broker: Owner, name: str) -> Symptoms:
+            if usage is not None and name in usage.silent_brokers:
+                raise ConnectionFailed("it has just sent no report")
+            return await broker.inspection.symptoms(topic)
+
+        return *await self._routing.at_every_broker(ask), _gaps_in(usage) if usage else []
 
     async def _outdated_configs(self, topic: str, of_all: bool) -> list[Finding]:
         found: list[Finding] = []
@@ -269,14 +293,14 @@ class Diagnosis:
             yield from server_rules.of_peer(lag, next(worst))
 
 
-def gaps_in(usage: ClusterUsage) -> list[Finding]:
+def _gaps_in(usage: ClusterUsage) -> list[Finding]:
     """Return a note if some topics are neither loaded nor summed up in their records."""
     if not usage.complete:
         return [not_checked("some unloaded topics", "the brokers are still listing them", NOTE)]
-    unknown = sorted(one.name for one in usage.topics if not one.known)
+    unknown = usage.unknown_topics
     if usage.silent_brokers or not unknown:
         return []
-    return [topic_rules.without_figures(unknown[0], len(unknown))]
+    return [topic_rules.without_figures(min(unknown), len(unknown))]
 
 
 def _of_refusals(reports: Sequence[Symptoms], known: list[Finding]) -> Iterable[Finding]:
@@ -324,7 +348,7 @@ def _whole_topics(parts: Iterable[TopicStats]) -> list[TopicStats]:
 def _lags_of(stats: TopicStats) -> list[PeerLag]:
     lags = []
     for one in stats.replication:
-        is_new = one.waiting == connecting_to(one.cluster) and one.backlog_seconds < LAGGING_S
+        is_new = is_connecting(one) and one.backlog_seconds < LAGGING_S
         lags.append(
             PeerLag(
                 one.cluster,

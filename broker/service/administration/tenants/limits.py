@@ -50,6 +50,7 @@ class AdministeredLimits:
             topics=await self._broker.catalog.count_of_tenant(tenant),
             users=len(await self._users.list(tenant)),
             storage_bytes=None if limits == NO_LIMITS else exchange.storage_bytes(tenant),
+            lacks_topics=limits != NO_LIMITS and exchange.lacks_topics(tenant),
             **rates,
         )
 

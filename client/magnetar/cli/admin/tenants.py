@@ -143,6 +143,8 @@ def limits(
         dump(output, {"limits": found, "usage": usage})
         return
     used = {name: amount for name, amount in usage.items() if amount is not None}
+    if usage["lacks_topics"]:
+        used["storage_bytes"] = f"at least {used['storage_bytes']}"
     rows = (
         {"limit": name, "value": value or "none", "used": used.get(name.removeprefix("max_"), "")}
         for name, value in found.items()

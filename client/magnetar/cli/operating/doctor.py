@@ -76,4 +76,6 @@ def doctor(
     if any(one.severity != "note" for one in findings):
         raise typer.Exit(1)
     if not output.structured:
-        typer.echo("\nno problems found" if findings else "no problems found", err=True)
+        is_partial = any(one.code == "not_checked" for one in findings)
+        verdict = "not everything could be checked" if is_partial else "no problems found"
+        typer.echo(f"\n{verdict}" if findings else verdict, err=True)

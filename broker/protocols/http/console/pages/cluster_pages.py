@@ -11,13 +11,13 @@ from broker.protocols.http.console.charts import MINUTES, charts_of
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import Action, Call, Done, Page, Question, Values, url
 from broker.service.administration import operations as ops
-from broker.service.administration.cluster.view import ClusterHistory
-from broker.service.administration.diagnosis.operations import gaps_in
+from broker.service.administration.cluster.view import ClusterHistory, ClusterUsage
 from broker.service.administration.other_brokers import BRIEF_TIMEOUT_S
 from broker.service.administration.topics.merging import sum_of_links
-from broker.service.doctor.findings import counted
-from broker.service.doctor.server_rules import Servers
+from broker.service.doctor.findings import NOTE, Code, counted
+from broker.service.doctor.server_rules import Servers, repair_outlook
 from broker.service.monitoring.history import BrokerSample
+from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import ReplicationStats
 from magnetar.errors import MetadataError
 from metadata.bookies import BookieRegistration
@@ -50,14 +50,15 @@ async def _history(call: Call) -> ClusterHistory | None:
     return await call.administration.cluster.history() if await call.may(ops.SEEING_STATE) else None
 
 
+async def _usage_and_findings(call: Call) -> tuple[ClusterUsage, list[Finding]]:
+    usage = await call.administration.cluster.usage()
+    return usage, await call.administration.diagnosis.findings("", CENSUS_WAIT_S, usage)
+
+
 async def _overview(call: Call) -> Values:
-    findings, usage, history, servers = await asyncio.gather(
-        call.administration.diagnosis.findings("", CENSUS_WAIT_S, with_gaps=False),
-        call.administration.cluster.usage(),
-        _history(call),
-        _readable_servers(call),
+    (usage, findings), history, servers = await asyncio.gather(
+        _usage_and_findings(call), _history(call), _readable_servers(call)
     )
-    findings += gaps_in(usage)
     now_ms, charts = call.broker.clock.wall_ms(), None
     known_ms = now_ms - history.samples[0].time_ms if history and history.samples else 0
     fitting = next((one for one in MINUTES if one * 60_000 >= known_ms), MINUTES[-1])
@@ -76,7 +77,8 @@ async def _overview(call: Call) -> Values:
             "rank",
             FINDINGS_PER_PAGE,
         ),
-        "is_healthy": all(one.severity == "note" for one in findings),
+        "has_only_notes": all(one.severity == NOTE for one in findings),
+        "is_partial": any(one.code == Code.NOT_CHECKED for one in findings),
         "usage": usage,
         "servers": await _server_summary(call, servers, history),
         "largest": heapq.nlargest(LARGEST_BACKLOGS, behind, lambda one: one.total_backlog_messages),
@@ -157,7 +159,9 @@ async def _servers(call: Call) -> Values:
         "bookies": Listing(
             "bookies", bookies, call.query, {**by_state, "ledgers": lambda one: one.ledgers}
         ),
+        "can_drain": sum(one.state == "up" for one in brokers) > 1,
         "ledgers": servers.ledgers,
+        "outlook": repair_outlook(servers),
         "store": offloading.store.objects.location if offloading and shows_store else "",
         "backups": await backups.status() if await call.may(ops.Backups.status) else None,
         "can_back_up": backups.has_store,

@@ -123,7 +123,7 @@ async def _ask_if_destructive(call: Call) -> Question | None:
         return Question(f"Change {', '.join(changes)}?", text, "Change")
     usage = await call.administration.cluster.usage(call.namespace and f"{call.namespace}/")
     topics = [one for one in usage.topics if call.topic in ("", one.name)]
-    is_known = usage.complete and not usage.silent_brokers and all(one.known for one in topics)
+    is_known = usage.has_all_topics and all(one.known for one in topics)
     if drops_backlog and is_known:
         backlog = counted(sum(one.total_backlog_messages for one in topics), "unconsumed message")
         text = f"Up to {backlog} can be dropped at once."

@@ -21,7 +21,7 @@ from broker.protocols.http.console.page import (
 )
 from broker.protocols.http.console.pages.topic_pages import topic_table
 from broker.service.administration import operations as ops
-from broker.service.monitoring.usage import TopicUsage
+from broker.service.administration.cluster.view import ClusterUsage
 from magnetar.admin.values import Permission
 
 MAX_NAMED_USERS: Final = 10
@@ -34,15 +34,18 @@ class Group(NamedTuple):
     topics: int = 0
     backlog_messages: int = 0
     storage_bytes: int = 0
+    has_all_topics: bool = True
+    has_all_figures: bool = True
 
 
 async def _groups(
-    call: Call, names: Iterable[str], topics: Sequence[TopicUsage], depth: int
+    call: Call, names: Iterable[str], usage: ClusterUsage, depth: int
 ) -> Listing[Group]:
     """List the groups. `depth` is the number of parts in their names."""
-    groups = {name: Group(name) for name in names}
-    internal = await call.broker.internal_topics.among(one.name for one in topics)
-    for topic in topics:
+    is_whole = usage.has_all_topics
+    groups = {name: Group(name, 0, 0, 0, is_whole, is_whole) for name in names}
+    internal = await call.broker.internal_topics.among(one.name for one in usage.topics)
+    for topic in usage.topics:
         name = "/".join(topic.name.split("/")[2 : 2 + depth])
         if (one := groups.get(name)) is not None:
             groups[name] = Group(
@@ -50,6 +53,8 @@ async def _groups(
                 one.topics + (topic.name not in internal),
                 one.backlog_messages + topic.total_backlog_messages,
                 one.storage_bytes + topic.storage_bytes,
+                is_whole,
+                one.has_all_figures and topic.known,
             )
     columns = {
         "name": lambda one: one.name,
@@ -68,7 +73,7 @@ async def _tenants(call: Call) -> Values:
     usage = await call.administration.cluster.usage()
     names = await call.administration.tenants.list_tenants()
     own = [name for name in names if await call.may(ops.AdministeredLimits.usage, Resource(name))]
-    return {"usage": usage, "groups": await _groups(call, own, usage.topics, 1)}
+    return {"usage": usage, "groups": await _groups(call, own, usage, 1)}
 
 
 async def _tenant(call: Call) -> Values:
@@ -77,14 +82,14 @@ async def _tenant(call: Call) -> Values:
     usage = await api.cluster.usage(f"{tenant}/")
     return {
         "usage": usage,
-        "groups": await _groups(call, names, usage.topics, 2),
+        "groups": await _groups(call, names, usage, 2),
         "grants": _permissions(call, await api.permissions.list(tenant=tenant)),
         "limits": await _limits(call),
     }
 
 
-async def _limits(call: Call) -> list[tuple[str, int, int | None]]:
-    """Return the name, the value and the usage of each limit that the tenant has."""
+async def _limits(call: Call) -> list[tuple[str, int, int | None, bool]]:
+    """Return each of the tenant's limits: its name, value and usage, and whether that is exact."""
     api, tenant = call.administration, call.resource.tenant
     limits = {x: y for x, y in asdict(await api.tenant_limits.get(tenant)).items() if y}
     if not limits:
@@ -92,7 +97,8 @@ async def _limits(call: Call) -> list[tuple[str, int, int | None]]:
     used = asdict(await api.tenant_limits.usage(tenant))
     if "max_connections" in limits:
         used["connections"] = await api.connections.most_at_one_broker(tenant)
-    return [(name, limit, used[name.removeprefix("max_")]) for name, limit in limits.items()]
+    inexact = "max_storage_bytes" if used["lacks_topics"] else ""
+    return [(x, limit, used[x.removeprefix("max_")], x != inexact) for x, limit in limits.items()]
 
 
 async def _namespace(call: Call) -> Values:
