@@ -284,7 +284,7 @@ class BrokerNode:
         self.broker.catalog.peer_topics = PeerTopics(self._peer_links, dialer, self._clock)
         await self.broker.tenant_limits.refresh()
         self.broker.spawn(self.broker.tenant_limits.run(), "tenant limits")
-        administration, resume_deletion = administration_of(
+        self.administration, resume_deletion = administration_of(
             self.broker, self._store, self._clock, self._peers, self._defaults, self._peer_links
         )
         advertised = [self.address, self.tls_address or self.address]
@@ -296,7 +296,7 @@ class BrokerNode:
             self._grpc.create_service(self.broker, cluster.cluster_id, own_address, advertised),
         )
         handler_context = HandlerContext(
-            cluster.cluster_id, self.broker, administration, self._handlers, self.gateway
+            cluster.cluster_id, self.broker, self.administration, self._handlers, self.gateway
         )
         # The handlers start before the broker registers, so that no client is sent to a closed
         # port. Until then, requests fail with a retryable error.

@@ -550,4 +550,26 @@ CATALOG = (
         steps=("turn_replication_on", "publish", "fail", "fail_while_dead_letters_lag"),
         symptom="has dropped .* too early",
     ),
+    Mutant(
+        "unknown_counts_as_zero",
+        "after a crash, totals count the topics without figures as empty, and do not say so",
+        (
+            Change(
+                "broker/service/administration/cluster/view.py",
+                "return self.has_all_topics and not self.unknown_topics",
+                "return self.has_all_topics",
+            ),
+        ),
+        sites=1,
+        steps=("publish", "crash_while_idle"),
+        symptom="has the unmarked total",
+    ),
+    Mutant(
+        "figures_wait_for_a_client",
+        "after a crash, idle topics have no figures until something else loads them",
+        (Change("broker/service/runner.py", 'self.spawn(parts.orphans.run(), "orphans")', "pass"),),
+        sites=1,
+        steps=("publish", "crash_while_idle"),
+        symptom="the figures of the idle topics do not return",
+    ),
 )

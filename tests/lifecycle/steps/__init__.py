@@ -30,6 +30,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     skipping,
     timers,
     topics,
+    totals,
     transactions,
     undecided,
     users,
