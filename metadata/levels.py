@@ -24,6 +24,8 @@ ENDED_SESSIONS: Final = 16
 """The format version from which brokers store the console's sessions that have ended."""
 SCHEDULE_KEYS: Final = 17
 """The format version from which a delayed message can replace another with the same key."""
+PASSED_MESSAGES: Final = 17
+"""The format version from which topics store why subscriptions and groups have passed messages."""
 LEVEL: Final = 17
 """The newest format version that this release can read."""
 MINIMUM: Final = 15

@@ -20,6 +20,7 @@ from broker.settings import BrokerLimits
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.log.compacted_log import CompactedLog
 from broker.topic.on_done import done
+from broker.topic.state.passed import Cause
 from broker.topic.state.state_records import (
     PropertiesSet,
     StateRecord,
@@ -267,7 +268,7 @@ class Subscribing:
             found.is_new = True
             self._topic.inactivity.used(name)
             created = SubscriptionCreated(name, kind, floor, found.created_ms)
-            records = [created, *found.set_settings(settings)]
+            records = [created, *found.progress.take_passed(), *found.set_settings(settings)]
             if durable:
                 found.created = asyncio.ensure_future(self._write(*records))
             skip_addressed(found, self._log)
@@ -285,6 +286,7 @@ class Subscribing:
         record = SubscriptionCreated(name, kind, floor, self._clock.wall_ms())
         added = self._by_name[name] = self.restored(record)
         self._topic.state.write(record, lambda _error: None)
+        added.progress.passed.put(0, floor, Cause.PEER)
         return added
 
     async def _add_reader(self, request: OpenConsumer) -> Subscription:

@@ -63,6 +63,7 @@ from broker.topic.retention.topic_holds import Holds
 from broker.topic.retention.truncation import close_ledgers, truncate
 from broker.topic.schedule.remaining import delayed_messages_error
 from broker.topic.schedule.schedule import Schedule
+from broker.topic.state.passed import Cause
 from broker.topic.state.recipients import is_for, recipient_of
 from broker.topic.state.state_records import ForwardPlanned
 from broker.topic.state.subscription_name import SEPARATOR, group_of
@@ -440,10 +441,16 @@ class Topic:
         for subscription in self.subscriptions():
             is_namesake = is_of_peer and subscription.name not in self.replication.subscriptions
             if is_namesake or not is_for(recipient, subscription.name):
+                subscription.passing(entry.first_ordinal, entry.end_ordinal, Cause.ADDRESSED)
                 subscription.acknowledging.acknowledge_range(entry.first_ordinal, entry.end_ordinal)
 
     def forwarded(self, plan: ForwardPlanned) -> None:
         self.replication.forwarded(plan)
+        subscription = self.state.subscriptions.get(plan.name)
+        target = TopicName.parse(plan.target).base.full
+        if subscription is not None and subscription.dead_letter_target in (target, plan.target):
+            for part in plan.parts:
+                subscription.passing_mask(part.first_ordinal, part.mask, Cause.DEAD_LETTERED)
 
     def redrive_sites(self, request: RedriveRequest, on_wait: Callable[[], None]) -> RedriveSites:
         patience_s = request.stall_timeout_s

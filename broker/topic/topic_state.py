@@ -16,6 +16,7 @@ from broker.topic.snapshots import Snapshots
 from broker.topic.state.deduplication import Deduplication
 from broker.topic.state.encrypted_batches import PartlyAcknowledged
 from broker.topic.state.offset_records import OffsetRecord
+from broker.topic.state.passed import MessagesPassed
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.producer_access import ProducerAccess
 from broker.topic.state.recipients import MessagesAddressed
@@ -64,7 +65,7 @@ from ledger.state_snapshot import BYTES_PER_RECORD
 from magnetar.entry import MAX_MESSAGES_A_BATCH, parse_header, parse_prefix, transaction_of
 from magnetar.errors import LedgerClosed, MagnetarError
 from magnetar.ids import EntryId, LedgerId
-from metadata.levels import RECIPIENTS, REPLICATED_DEAD_LETTERS
+from metadata.levels import PASSED_MESSAGES, RECIPIENTS, REPLICATED_DEAD_LETTERS
 
 _log = logging.getLogger(__name__)
 
@@ -108,6 +109,7 @@ class TopicState:
         self._checkpoint_ordinal = 0
         self._since_entries = 0
         self._since_bytes = 0
+        self._stores_passed = False
         self.snapshots = Snapshots(log, limits, self._encoded_snapshot)
 
     async def load(self) -> None:
@@ -283,7 +285,9 @@ class TopicState:
                 | Suspected()
                 | PartlyAcknowledged()
                 | InputsAborted()
+                | MessagesPassed()
             ):
+                self._stores_passed |= isinstance(record, MessagesPassed)
                 subscription = self.subscriptions.get(record.name)
                 if subscription is not None:  # it may have been deleted during the write
                     subscription.restore(record)
@@ -317,6 +321,9 @@ class TopicState:
         self.snapshots.check()
 
     def _is_readable_by_all(self, record: StateRecord) -> bool:
+        if type(record) is MessagesPassed:  # a history that is stored must stay up to date
+            self._stores_passed = self._stores_passed or self.level() >= PASSED_MESSAGES
+            return self._stores_passed
         if type(record) is MessagesAddressed:
             return self.level() >= RECIPIENTS
         if type(record) is AcknowledgementsWithheld or type(record) is DeadLettersShared:

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from magnetar import Client, ConsumerType, DeadLetterPolicy
+from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.errors import InvalidArgument, MessageNotFound
 from tests.broker.topic.replication.clusters import TOPIC, clusters
 from tests.features.cluster import client_of, kill_owner
@@ -66,6 +66,62 @@ async def test_each_subscription_reports_its_own_state(cluster, topic, partition
         after = await states(client, topic, sent)
         assert (after["done"], after["offline"]) == (expected["done"], expected["offline"])
         assert after["dying"][0] == "dead_lettered"
+
+
+@pytest.mark.parametrize("partitions", [0, 2])
+async def test_a_trace_says_why_a_message_has_left_each_backlog(cluster, topic, partitions):
+    async with client_of(cluster) as client:
+        subscriptions = client.admin.subscriptions
+        await client.admin.topics.create(topic, partitions=partitions)
+        for name in ("skip", "clear", "reset", "expire", "again", "widened"):
+            await subscriptions.create(topic, name)
+        producer = await client.create_producer(topic)
+        sent = [await producer.send(one, partition_key="k") for one in (b"a", b"b")]
+
+        async def acknowledge_second(name):
+            async with await client.subscribe(
+                topic, name, consumer_type=ConsumerType.Shared
+            ) as one:
+                await one.receive(30_000)
+                await one.acknowledge(await one.receive(30_000))
+
+        async def traced():
+            first, second = [await states(client, topic, one) for one in sent]
+            return {name: (first[name][0], second[name][0]) for name in first}
+
+        async with await client.subscribe(topic, "widened", tags="other"):
+            await eventually(lambda: backlog_of(client, topic, "widened"), 0)
+        await (await client.subscribe(topic, "widened")).close()
+        await acknowledge_second("skip")
+        await subscriptions.skip(topic, "skip", 1)
+        await acknowledge_second("clear")
+        await subscriptions.clear_backlog(topic, "clear")
+        await subscriptions.seek(topic, "reset", InitialPosition.Latest)
+        await subscriptions.expire(topic, "expire", 0)
+        await subscriptions.clear_backlog(topic, "again")
+        await subscriptions.seek(topic, "again", InitialPosition.Earliest)
+        await acknowledge_second("again")
+        await subscriptions.create(topic, "later", InitialPosition.Latest)
+        expected = {
+            "again": ("failed", "acknowledged"),
+            "clear": ("cleared", "acknowledged"),
+            "expire": ("expired", "expired"),
+            "later": ("before_start", "before_start"),
+            "reset": ("reset", "reset"),
+            "skip": ("skipped", "acknowledged"),
+            "widened": ("unknown", "unknown"),
+        }
+        assert await traced() == expected
+
+        partition = (await client.admin.messages.trace(topic, sent[0])).message.topic_name
+        await kill_owner(cluster, partition)
+        assert await traced() == expected
+        await client.admin.topics.unload(topic)
+        assert await traced() == expected
+
+
+async def backlog_of(client, topic, name) -> int:
+    return (await client.admin.subscriptions.stats(topic, name)).backlog_messages
 
 
 async def test_a_delayed_message_is_followed_until_it_is_due_or_cancelled(cluster, topic):

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from enum import Enum, IntEnum
+from itertools import batched
 from typing import Final, NamedTuple
 
+from broker.topic.state.passed import Cause, PassedRanges
 from magnetar.errors import MagnetarError
 
 NO_GENERATION: Final = -1
@@ -248,6 +250,8 @@ class Commit(NamedTuple):
     reset_ms: int = 0
     """When a client last moved the offset back. For a deletion, the time as of which it applies."""
     source: Source = Source.CLIENT
+    passed: PassedRanges = ()
+    """The moves that were not ordinary commits, and that the partition may not know yet."""
 
 
 class MirroredOffset(NamedTuple):
@@ -271,3 +275,9 @@ class MirroredOffset(NamedTuple):
     """
     restored_metadata: str | None = None
     """The commit's metadata. It is set only if the commit is being restored from a backup."""
+    passed: PassedRanges = ()
+
+
+def passed_of(numbers: Sequence[int]) -> PassedRanges:
+    """Return `MirroredOffset.passed` from its flat form on the wire."""
+    return tuple((first, end, Cause(x)) for first, end, x in batched(numbers, 3, strict=True))

@@ -57,6 +57,7 @@ from broker.features.groups.views import GroupView, view_of
 from broker.settings import GroupLimits
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import OnDone, done
+from broker.topic.state.passed import Cause
 from broker.topic.state.state_records import StateRecord
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
@@ -442,13 +443,18 @@ class Coordinator:
         self._context.on_commit()
         self._write([*committed(name, latest)])
 
-    def _committed(self, name: str, commits: Iterable[Commit]) -> list[GroupRecord]:
+    def _committed(
+        self, name: str, commits: Iterable[Commit], cause: Cause | None = None
+    ) -> list[GroupRecord]:
         time_ms = max(self._clock.wall_ms(), self._store.time_ms)
         self._context.on_commit()
-        return [*committed(name, [self._of_client(name, one, time_ms) for one in commits])]
+        return [*committed(name, [self._of_client(name, one, time_ms, cause) for one in commits])]
 
-    def _of_client(self, name: str, commit: Commit, time_ms: int) -> Commit:
+    def _of_client(
+        self, name: str, commit: Commit, time_ms: int, cause: Cause | None = None
+    ) -> Commit:
         """Return a client's commit with its time and source, and a new `reset_ms` if it rewinds."""
+        commit = self._store.with_passed(name, commit, cause)
         before = self._store.latest(name, commit.partition)
         if before is None:
             return commit._replace(time_ms=time_ms, reset_ms=0, source=Source.CLIENT)
@@ -469,7 +475,7 @@ class Coordinator:
         if before is not None and before.topic_created_ms == commit.topic_created_ms:
             await self._host.write_checkpoint()  # a repeated request must not undo a later commit
         else:
-            await done(partial(self._write, self._committed(name, [commit])))
+            await done(partial(self._write, self._committed(name, [commit], Cause.UNKNOWN)))
 
     def adopt(self, partition: str, proposal: MirroredOffset) -> None:
         """Store an offset or a deletion from another cluster, unless clients here have priority.
@@ -489,6 +495,7 @@ class Coordinator:
         new = Commit(partition, proposal.topic_created_ms, proposal.offset, time_ms=time_ms)
         new = new._replace(reset_ms=before.reset_ms if before else 0, source=Source.PEER)
         is_used = name in self._groups or self._store.used_ms(name) >= proposal.reset_ms
+        new = self._store.with_passed(name, new, Cause.PEER)
         if before and proposal.offset == NO_OFFSET and is_used:  # K12: it returns to the peer
             new = self._of_client(name, before._replace(reset_ms=new.reset_ms + 1), time_ms)
         self._context.on_commit()
@@ -591,7 +598,7 @@ class Coordinator:
             raise GroupError(Problem.NOT_EMPTY)
         self._check_count(name, commits)
         time_ms = max(self._clock.wall_ms(), self._store.time_ms)
-        stamped = tuple(self._of_client(name, one, time_ms) for one in commits)
+        stamped = tuple(self._of_client(name, one, time_ms, Cause.RESET) for one in commits)
         self._context.on_commit()
         await done(partial(self._write, [OffsetsCommitted(name, stamped)]))
 

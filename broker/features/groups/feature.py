@@ -15,18 +15,27 @@ from broker.features.groups import records
 from broker.features.groups.api import NO_OFFSET, MirroredOffset
 from broker.features.groups.commit_rates import CommitRates
 from broker.features.groups.coordinator import Coordinator, GroupContext
-from broker.features.groups.records import GroupPositioned, GroupRecord, OffsetsPending
+from broker.features.groups.records import (
+    GroupPassed,
+    GroupPositioned,
+    GroupRecord,
+    OffsetsCommitted,
+    OffsetsPending,
+)
 from broker.features.groups.share_members import ShareMembers
 from broker.features.groups.store import GroupStore
 from broker.features.groups.translation import Translation
 from broker.topic.feature import TopicFeature
 from broker.topic.log.topic_log import TopicLog
-from broker.topic.on_done import done
+from broker.topic.on_done import OnDone, done
 from broker.topic.retention.holds import Hold, HoldKind, KindBacklog
+from broker.topic.state.passed import Cause, Passed
 from broker.topic.state.record_format import FeatureRecord
 from broker.topic.state.replication_state import ReplicationState
+from broker.topic.state.state_records import StateRecord
 from broker.topic.topic import Topic
 from magnetar.errors import MagnetarError
+from metadata.levels import PASSED_MESSAGES
 from metadata.unloaded_state import UnloadedState
 from tenants.policies import BacklogQuotaPolicy
 
@@ -47,6 +56,7 @@ class Groups(TopicFeature):
         self._context = context
         self._store = GroupStore()
         self.positions: dict[str, GroupPositioned] = {}
+        self._passed: dict[str, GroupPassed] = {}
         self.commits = CommitRates(topic.log, context.clock)
         self.coordinator: Coordinator | None = None
         self.share_members = ShareMembers(context.limits, context.clock)
@@ -59,8 +69,38 @@ class Groups(TopicFeature):
         """Return the coordinator of the groups that this internal topic stores."""
         if self.coordinator is None:
             topic = self._topic
-            self.coordinator = Coordinator(topic, self._store, topic.write_state, self._context)
+            self.coordinator = Coordinator(topic, self._store, self._write, self._context)
         return self.coordinator
+
+    def _write(self, record: StateRecord, on_done: OnDone) -> None:
+        self._topic.write_state(self._readable_by_all(record), on_done)
+
+    def _readable_by_all[R](self, record: R) -> R | OffsetsCommitted:
+        if not isinstance(record, OffsetsCommitted) or not any(x.passed for x in record.commits):
+            return record
+        if self._topic.level() >= PASSED_MESSAGES:
+            return record
+        return OffsetsCommitted(record.group, tuple(x._replace(passed=()) for x in record.commits))
+
+    def cause_of(self, group: str, ordinal: int) -> Cause | None:
+        """Return why a group's offset is past a message, or None if a client has committed it."""
+        known = self._passed.get(group)
+        return Cause.UNKNOWN if known is None else Passed(known.ranges).cause_of(ordinal)
+
+    def _note_passed(self, mirrored: MirroredOffset, known: GroupPositioned | None) -> None:
+        stored = self._passed.get(mirrored.group)
+        if stored is None and self._topic.level() < PASSED_MESSAGES:
+            return  # an older coordinator does not report resets
+        if mirrored.offset == NO_OFFSET or (stored is not None and not mirrored.passed):
+            return
+        passed = Passed(
+            [(0, (known or mirrored).offset, Cause.UNKNOWN)] if stored is None else stored.ranges
+        )
+        for first, end, cause in mirrored.passed:
+            passed.put(first, end, None if cause is Cause.ACKNOWLEDGED else cause)
+        if (record := GroupPassed(mirrored.group, passed.ranges)) != stored:
+            self.restore(record)
+            self._topic.write_state(record, lambda _error: None)
 
     async def position(self, mirrored: MirroredOffset) -> None:
         """Durably note a group's committed offset, unless a later one is known."""
@@ -73,16 +113,20 @@ class Groups(TopicFeature):
             )
             self.translation.committed(record)  # first, so that a retry repeats it after a crash
             self.commits.count(known, record)
+            self._note_passed(mirrored, known)
             self.restore(record)
             self._translate_soon()
             await done(partial(self._topic.write_state, record))
 
-    def restore(self, record: GroupRecord | GroupPositioned | OffsetsPending) -> None:
+    def restore(self, record: GroupRecord | GroupPositioned | GroupPassed | OffsetsPending) -> None:
         match record:
             case GroupPositioned() if record.offset == NO_OFFSET:
                 self.positions.pop(record.group, None)
+                self._passed.pop(record.group, None)
             case GroupPositioned():
                 self.positions[record.group] = record
+            case GroupPassed():
+                self._passed[record.group] = record
             case OffsetsPending():
                 self._topic.log.transactions.open[record.transaction_id].attached.append(record)
             case _:
@@ -90,7 +134,8 @@ class Groups(TopicFeature):
 
     def snapshot(self) -> Iterator[FeatureRecord]:
         yield from self.positions.values()
-        yield from self._store.snapshot()
+        yield from self._passed.values()
+        yield from map(self._readable_by_all, self._store.snapshot())
 
     def holds(self) -> Iterator[Hold]:
         policies = self._topic.policies

@@ -201,6 +201,7 @@ def _mirrored(topic: TopicName, group: str, commit: Commit) -> MirroredOffset:
         time_ms=commit.time_ms,
         reset_ms=commit.reset_ms,
         is_translated=commit.source is Source.PEER,
+        passed=commit.passed,
     )
 
 

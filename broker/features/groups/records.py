@@ -17,6 +17,7 @@ from broker.features.groups.api import (
     SubscribedTopic,
     Wanted,
 )
+from broker.topic.state.passed import PassedRanges, read_ranges, write_ranges
 from broker.topic.state.record_fields import Reader, Writer
 from broker.topic.state.record_format import FeatureRecord, RecordFormat
 
@@ -32,6 +33,14 @@ class GroupPositioned(FeatureRecord):
     time_ms: int
     reset_ms: int = 0
     is_translated: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class GroupPassed(FeatureRecord):
+    """A record of the whole history of a group's offset. It precedes the offset it explains."""
+
+    group: str
+    ranges: PassedRanges
 
 
 # --- in the topic of a coordinator
@@ -118,7 +127,7 @@ GroupRecord = (
     | MemberStored
     | MemberRemoved
 )
-_Record = GroupRecord | GroupPositioned | OffsetsPending
+_Record = GroupRecord | GroupPositioned | GroupPassed | OffsetsPending
 
 
 @unique
@@ -136,6 +145,8 @@ class _Kind(IntEnum):
     COMMITTED_WITH_SOURCE = 76
     EXPIRY_BEGUN = 77
     OFFSETS_PENDING = 83
+    GROUP_PASSED = 144
+    COMMITTED_WITH_PASSED = 145
 
 
 def _write(record: _Record) -> Writer:
@@ -150,15 +161,10 @@ def _write(record: _Record) -> Writer:
             return _write_group(record)
         case GroupDeleted():
             return Writer(_Kind.GROUP_DELETED).values(record.group)
-        case OffsetsCommitted() if any(one.reset_ms or one.source for one in record.commits):
-            out = Writer(_Kind.COMMITTED_WITH_SOURCE).values(record.group)
-            _write_commits(out, record.commits)
-            for one in record.commits:
-                out.values(one.reset_ms, one.source)
-            return out
+        case GroupPassed():
+            return write_ranges(Writer(_Kind.GROUP_PASSED).values(record.group), record.ranges)
         case OffsetsCommitted():
-            out = Writer(_Kind.OFFSETS_COMMITTED).values(record.group)
-            return _write_commits(out, record.commits)
+            return _write_committed(record)
         case OffsetsPending():
             out = Writer(_Kind.OFFSETS_PENDING).values(record.transaction_id, record.group)
             return _write_commits(out, record.commits)
@@ -176,6 +182,20 @@ def _write(record: _Record) -> Writer:
             return out
         case MemberRemoved():
             return Writer(_Kind.MEMBER_REMOVED).values(record.group, record.member_id)
+
+
+def _write_committed(record: OffsetsCommitted) -> Writer:
+    commits = record.commits
+    if not any(one.reset_ms or one.source or one.passed for one in commits):
+        return _write_commits(Writer(_Kind.OFFSETS_COMMITTED).values(record.group), commits)
+    has_passed = any(one.passed for one in commits)
+    out = Writer(_Kind.COMMITTED_WITH_PASSED if has_passed else _Kind.COMMITTED_WITH_SOURCE)
+    _write_commits(out.values(record.group), commits)
+    for one in commits:
+        out.values(one.reset_ms, one.source)
+    for one in commits if has_passed else ():
+        write_ranges(out, one.passed)
+    return out
 
 
 def _write_commits(out: Writer, commits: tuple[Commit, ...]) -> Writer:
@@ -266,6 +286,12 @@ def _read_with_sources(data: Reader) -> OffsetsCommitted:
     )
 
 
+def _read_with_passed(data: Reader) -> OffsetsCommitted:
+    record = _read_with_sources(data)
+    commits = tuple(one._replace(passed=read_ranges(data)) for one in record.commits)
+    return OffsetsCommitted(record.group, commits)
+
+
 def _read_commit(data: Reader) -> Commit:
     head = data.text(), data.number(), data.number() - 1
     return Commit(*head, data.text(), data.number(), data.number() - 1)
@@ -279,6 +305,8 @@ _READERS: Final[Mapping[int, Callable[[Reader], _Record]]] = {
         data.text(), data.number() - 1, data.number(), data.number(), bool(data.number())
     ),
     _Kind.COMMITTED_WITH_SOURCE: _read_with_sources,
+    _Kind.COMMITTED_WITH_PASSED: _read_with_passed,
+    _Kind.GROUP_PASSED: lambda data: GroupPassed(data.text(), read_ranges(data)),
     _Kind.GROUP_STORED: _read_group,
     _Kind.GROUP_DELETED: lambda data: GroupDeleted(data.text()),
     _Kind.OFFSETS_COMMITTED: lambda data: OffsetsCommitted(data.text(), _read_commits(data)),

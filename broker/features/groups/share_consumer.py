@@ -21,6 +21,7 @@ from broker.topic.log.stored_entry import StoredEntry, parse_stored
 from broker.topic.pulling.pull_session import FULL_BACKLOG_BYTES, READING_S
 from broker.topic.pulling.pull_trim import delivered_mask, delivered_position, isolate_last_attempt
 from broker.topic.state.cursor import full_mask
+from broker.topic.state.passed import Cause
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from ledger.position import Position
@@ -289,6 +290,8 @@ class ShareConsumer:
     def _dead_letter(self, locks: Sequence[Lock], reason: str) -> Sequence[Lock]:
         """Dead-letter the records if the subscription has such a policy. Return the locks left."""
         if not self.session.max_deliveries:
+            for lock in locks:
+                self._subscription.passing_mask(lock.first, lock.mask, Cause.REJECTED)
             return locks
         self.session.negative([one.position for one in locks], reason=reason, is_final=True)
         return ()

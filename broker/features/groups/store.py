@@ -18,6 +18,7 @@ from broker.features.groups.records import (
     OffsetsMirrored,
     OffsetsPending,
 )
+from broker.topic.state.passed import NO_END, Cause, Passed
 from broker.topic.state.transaction_state import OpenTransaction
 
 COMMITS_PER_RECORD: Final = 200
@@ -68,6 +69,28 @@ class GroupStore:
         A deletion is returned as a commit of NO_OFFSET, until it is mirrored to the partition.
         """
         return self.commits.get(group, {}).get(partition) or self.unmirrored.get((group, partition))
+
+    def with_passed(self, group: str, new: Commit, cause: Cause | None) -> Commit:
+        """Return a commit with the moves that its partition has to learn for traces.
+
+        `cause` is None for a client's commit. The partition gets only the latest commit, so that
+        one repeats the moves of those before it.
+        """
+        before = self.latest(group, new.partition)
+        unmirrored = self.unmirrored.get((group, new.partition))
+        known = before.offset if before and before[:2] == new[:2] else NO_OFFSET
+        if known == NO_OFFSET:
+            cause = Cause.FIRST_COMMIT if cause is None else cause
+        elif cause is None and new.offset >= known and not (unmirrored and unmirrored.passed):
+            return new._replace(passed=()) if new.passed else new
+        if new.offset == NO_OFFSET:
+            return new._replace(passed=())
+        passed = Passed(unmirrored.passed if unmirrored else ())
+        if new.offset < known or known == NO_OFFSET:
+            passed.put(new.offset, NO_END, Cause.ACKNOWLEDGED)
+        if cause is not None:
+            passed.put(max(known, 0), new.offset, cause)
+        return new._replace(passed=passed.ranges)
 
     def used_ms(self, group: str) -> int:
         """Return when a group last changed its members or committed in this cluster."""

@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from broker.features.mqtt.dispatch.matching import Found, matches
+from broker.features.mqtt.state.history import Drop
 from broker.features.mqtt.state.records import Queued
 from broker.features.mqtt.state.session import MqttSession
 from broker.features.mqtt.state.skipped import is_skipped
 from broker.features.mqtt.state.store import MqttStore
 from magnetar.admin.inspection_values import SubscriptionTrace
+
+_UNSENT = (Drop.TOO_LARGE, Drop.DELETED)
 
 
 def sessions_of(store: MqttStore, found: Found) -> dict[MqttSession, Queued]:
@@ -17,10 +20,12 @@ def sessions_of(store: MqttStore, found: Found) -> dict[MqttSession, Queued]:
     return matches(store.subscribers.filters_for(found.heading.topic), found)
 
 
-def state_in(store: MqttStore, session: MqttSession, copy: Queued) -> SubscriptionTrace:
+def state_in(
+    store: MqttStore, session: MqttSession, copy: Queued, found: Found, now_ms: int
+) -> SubscriptionTrace:
     """Return the state of a session's copy of a message.
 
-    Finished copies are not recorded, so one that is reported as acknowledged may have expired.
+    Finished copies are not recorded, so one that may have been dropped is unknown.
     """
     name, ordinal = session.share or session.opened.client_id, copy.ordinal
     members = store.members.get(session.share, ()) if session.share else ()
@@ -37,6 +42,12 @@ def state_in(store: MqttStore, session: MqttSession, copy: Queued) -> Subscripti
         return SubscriptionTrace(name, "waiting")
     if not copy.qos:
         return SubscriptionTrace(name, "unknown", reason="QoS 0 is sent only to a connected client")
+    if 0 < found.stored().expires_ms <= now_ms:
+        return SubscriptionTrace(name, "unknown", reason="it was acknowledged, or has expired")
+    histories = filter(None, (one.history for one in (session, *members)))
+    if any(one.has_dropped(_UNSENT, found.append_time_ms - 1) for one in histories):
+        reason = "the session has dropped messages since, perhaps this one"
+        return SubscriptionTrace(name, "unknown", reason=reason)
     return SubscriptionTrace(name, "acknowledged")
 
 

@@ -21,9 +21,12 @@ from broker.features.queues.routing.values import SUBSCRIPTION, Queue
 from broker.topic.dispatch.dead_letter_port import DeadLetters
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.on_done import OnDone
+from broker.topic.state.passed import Cause
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.entry import indexes_of
 from magnetar.runtime.clock import yield_to_loop
+
+_CAUSES = {Reason.EXPIRED: Cause.EXPIRED, Reason.MAX_LENGTH: Cause.OVERFLOWED}
 
 
 @dataclass(slots=True)
@@ -35,6 +38,7 @@ class _Part:
     done: OnDone
     attempts: int = 0
     missing_copies: int = 0
+    has_copies: bool = False
 
 
 class ExchangeDeadLetters(DeadLetters):
@@ -119,6 +123,13 @@ class ExchangeDeadLetters(DeadLetters):
 
     def _acknowledge(self, part: _Part) -> None:
         if part.epoch == self._subscription.epoch:
+            if not self._queue.holds_delayed:
+                cause = (
+                    Cause.DEAD_LETTERED
+                    if part.has_copies
+                    else _CAUSES.get(part.reason, Cause.REJECTED)
+                )
+                self._subscription.passing_mask(part.entry.first_ordinal, part.mask, cause)
             self._subscription.acknowledge_skipped(part.entry, part.mask)
             self._subscription.wake()
         part.done(None)
@@ -129,6 +140,7 @@ class ExchangeDeadLetters(DeadLetters):
             has_exchange, copies = await self._backlogs.retry(self._route_first)
             part = self._parts.popleft()
             part.missing_copies = len(copies)
+            part.has_copies = bool(copies)
             for queue, message in copies:
                 self._backlogs.add(queue, message, partial(self._stored, part))
             if not has_exchange:

@@ -18,6 +18,7 @@ from broker.features.queues.routing.policies import CLASSIC
 from broker.features.queues.routing.values import SUBSCRIPTION
 from broker.topic.on_done import done
 from broker.topic.publishing.own_producer import OwnProducer
+from broker.topic.state.passed import Cause
 from ledger.offload.waiting import RETRY_S, StoreUnavailable, short_wait
 from magnetar.admin.connection_values import ClientInfo
 from magnetar.entry import EntryView, parse_prefix, select
@@ -460,7 +461,9 @@ class QueueSession:
         )
 
     async def _purge(self) -> pb.Response:
-        purged = await self._subscription.backlog_expiry.expire_older_than(ALL_AGES_MS)
+        purged = await self._subscription.backlog_expiry.expire_older_than(
+            ALL_AGES_MS, Cause.PURGED
+        )
         await self._subscription.flushed()
         return pb.Response(messages=purged)
 

@@ -241,7 +241,7 @@ def administration_of(
         backups=Backups(broker, restores),
         patterns=Patterns(store, clock),
         search=search,
-        trace=RoutedTrace(routing, catalog, search, clock),
+        trace=RoutedTrace(routing, catalog, search, clock, broker.format_level),
         cluster=cluster,
         diagnosis=Diagnosis(
             broker=broker,

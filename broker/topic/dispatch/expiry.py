@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable
 from broker.topic.dispatch.dead_letter_port import DeadLetters
 from broker.topic.dispatch.host import DispatchHost
 from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.state.passed import Cause
 from magnetar.errors import InvalidFrame, MagnetarError
 from tenants.policies import TopicPolicies
 
@@ -154,6 +155,7 @@ class Expiry:
     def _expire(self, entry: StoredEntry, mask: int) -> None:
         if self._dead_letters is None:
             self.expired_messages += mask.bit_count()
+            self._host.progress.passing_mask(entry.first_ordinal, mask, Cause.EXPIRED)
             self._host.acknowledge_skipped(entry, mask)
         else:
             self.discard(entry, mask, EXPIRED)

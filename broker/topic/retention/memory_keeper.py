@@ -18,6 +18,7 @@ from broker.topic.log.memory_log import MemoryLog
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.publishing.host import TopicCounters
 from broker.topic.rates.byte_budget import ByteBudget
+from broker.topic.state.passed import Cause
 from broker.topic.subscriptions.subscription import Subscription
 from ledger.spill_store import SpillStore
 from magnetar.errors import MagnetarError
@@ -240,6 +241,7 @@ class MemoryKeeper:
             acknowledged = floor if not number else min(acknowledged, floor)
             lost = subscription.backlog_messages
             if moved:
+                subscription.passing(0, ends, Cause.DELETED)
                 subscription.acknowledge_below(ends)
                 lost -= subscription.backlog_messages
             if lost:

@@ -40,6 +40,16 @@ def lowest_bits(mask: int, limit: int) -> int:
     return mask & full_mask(low)
 
 
+def runs_of(first: int, mask: int) -> Iterator[tuple[int, int]]:
+    """Yield the ranges of the offsets `first + i` for the set bits i of `mask`."""
+    while mask:
+        unset = (mask & -mask).bit_length() - 1
+        mask >>= unset
+        length = (mask ^ mask + 1).bit_length() - 1
+        yield first + unset, (first := first + unset + length)
+        mask >>= length
+
+
 def _pieces(first: int, mask: int) -> Iterator[tuple[int, int]]:
     """Split a bitmask of messages into (chunk number, bitmap) pairs.
 
@@ -252,6 +262,20 @@ class Cursor:
             return 0
         acknowledged = sum(bits.bit_count() for _, bits in self.chunks_below(end))
         return self.gaps.count(self._floor, end) - acknowledged
+
+    def unacknowledged_runs(self, first: int, end: int) -> Iterator[tuple[int, int]]:
+        """Yield ascending ranges of the unacknowledged offsets between two. They may span gaps."""
+        at = max(first, self._floor)
+        within = range(at >> CHUNK_BITS, (end - 1 >> CHUNK_BITS) + 1)
+        shorter = within if len(within) < len(self._chunks) else sorted(self._chunks)
+        for chunk in (one for one in shorter if one in within and one in self._chunks):
+            for start, stop in runs_of(chunk << CHUNK_BITS, self._chunks[chunk] if at < end else 0):
+                if at < min(start, end):
+                    yield at, min(start, end)
+                if (at := max(at, stop)) >= end:
+                    return
+        if at < end:
+            yield at, end
 
     def chunks(self) -> list[tuple[int, int]]:
         """Return the acknowledgements beyond the first unacknowledged message.

@@ -1,7 +1,7 @@
 """What a subscription has acknowledged, which messages have failed, and how much of it is durable.
 
 `Progress` does no I/O. Its methods return the records to store, and are told when they are stored.
-Other code may read its `cursor`, `counts` and `aborted`, but never changes them.
+Other code may read its `cursor`, `counts`, `passed` and `aborted`, but never changes them.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from broker.topic.state.aborted_inputs import AbortedInputs
-from broker.topic.state.cursor import Cursor, OrdinalBitmap, full_mask
+from broker.topic.state.cursor import Cursor, OrdinalBitmap, full_mask, runs_of
 from broker.topic.state.encrypted_batches import PartlyAcknowledged
+from broker.topic.state.passed import NO_END, Cause, MessagesPassed, Passed
 from broker.topic.state.redelivery import FailureHistory, RedeliveryCounts, records_of
 from broker.topic.state.state_records import (
     Acknowledged,
@@ -32,6 +33,7 @@ ProgressRecord = (
     Acknowledged
     | CursorReset
     | InputsAborted
+    | MessagesPassed
     | PartlyAcknowledged
     | Redelivered
     | SeeksCounted
@@ -51,6 +53,8 @@ class Progress:
 
     __slots__ = (
         "_durable",
+        "_has_stored_passed",
+        "_has_unwritten_passed",
         "_name",
         "_next_owners_abort_epoch",
         "_through",
@@ -63,6 +67,7 @@ class Progress:
         "epoch",
         "failures_end",
         "has_unwritten",
+        "passed",
         "start",
     )
 
@@ -83,6 +88,9 @@ class Progress:
 
         The cursor treats earlier messages as acknowledged, although they were never delivered.
         """
+        self.passed = Passed([(0, floor, Cause.BEFORE_START)])
+        self._has_unwritten_passed = True
+        self._has_stored_passed = False
         self.epoch = 0
         """It grows with each seek, and tells later deliveries from earlier ones."""
         self.abort_epoch = owner_epoch << 32 | 1
@@ -153,6 +161,42 @@ class Progress:
         for ordinal in chunks:
             left_out.add(ordinal, ordinal + 1)
         return self.acknowledge_ranges((*gap, -1) for gap in left_out.outside(start, floor))
+
+    # --- passing messages that no consumer has acknowledged
+
+    def passing(self, first: int, end: int, cause: Cause) -> None:
+        """Note why the unacknowledged messages of a range are about to be acknowledged."""
+        runs = self.cursor.unacknowledged_runs(first, end)
+        self._has_unwritten_passed |= self.passed.put_parts(first, end, runs, cause)
+
+    def passing_mask(self, first: int, mask: int, cause: Cause) -> None:
+        """Like `passing`, for the ordinal `first + i` of each set bit i of `mask`."""
+        count = mask.bit_length()
+        runs = runs_of(first, mask & ~self.cursor.mask(first, count))
+        self._has_unwritten_passed |= self.passed.put_parts(first, first + count, runs, cause)
+
+    def changing_filter(self, *, had_filter: bool) -> list[StateRecord]:
+        """Keep the messages so far from being judged by the next filter."""
+        floor, before = self.cursor.floor, self.passed.ranges
+        self.passed.fill(0, floor, Cause.FILTER_CHANGED if had_filter else Cause.ACKNOWLEDGED)
+        self.passed.fill(floor, self.cursor.highest, Cause.FILTER_CHANGED)
+        self._has_unwritten_passed |= self.passed.ranges != before
+        return self.take_passed()
+
+    def take_passed(self) -> list[StateRecord]:
+        """Return the history if it has changed. Store it before any later state of the cursor."""
+        if not self._has_unwritten_passed:
+            return []
+        self._has_unwritten_passed = False
+        return self._to_store([MessagesPassed(self._name, self.passed.ranges)])
+
+    def _passed_loaded(self) -> None:
+        if not self._has_stored_passed:  # an older release has written this cursor
+            self.passed = Passed([(0, self.cursor.highest, Cause.UNKNOWN)])
+        for first, end, cause in self.passed.ranges:
+            if cause is not Cause.UNKNOWN:  # a crash may have come before the cursor's record
+                runs = self.cursor.unacknowledged_runs(first, end)
+                self._has_unwritten_passed |= self.passed.put_parts(first, end, runs, None)
 
     # --- failing
 
@@ -229,14 +273,21 @@ class Progress:
         records are stored.
         """
         records = self.begin_epoch()
+        self.passing(0, floor, Cause.RESET)
+        records += self.take_passed()
         kept = self.cursor.chunks_below(deleted_below)
         self._reset(max(floor, min(self.cursor.floor, deleted_below)))
         self.cursor.add_chunks(kept)
+        if self.cursor.acknowledged_above_floor:
+            self.passed.put(self.cursor.floor, self.cursor.highest, Cause.UNKNOWN)
+            self._has_unwritten_passed = True
         self._through = 0
         self._unwritten = OrdinalBitmap()
         self.durable_floor = min(self.durable_floor, self.cursor.floor)
         reset = CursorReset(self._name, self.cursor.floor)
-        return records + self._to_store([reset, *self._acknowledged_above_floor()])
+        return records + self._to_store(
+            [reset, *self.take_passed(), *self._acknowledged_above_floor()]
+        )
 
     def _acknowledged_above_floor(self) -> list[StateRecord]:
         floor, chunks = self.cursor.floor, self.cursor.chunks()
@@ -251,15 +302,17 @@ class Progress:
     def _reset(self, floor: int) -> None:
         self.start = min(self.start, floor)
         self.cursor.reset(floor)
+        self.passed.put(floor, NO_END, None)
         self.counts.clear()
         self.failures_end = 0
 
     # --- writing
 
     def take_failures(self) -> list[StateRecord]:
-        """Return the records of the failures and suspects that have changed since the last call."""
+        """Return the changes of failures, suspects and `passed` since the last call."""
         counts = self.counts
         return [
+            *self.take_passed(),
             *records_of(self._name, counts.take_changes()),
             *counts.suspects.take_changes(self._name),
             *counts.encrypted.take_changes(self._name),
@@ -299,6 +352,9 @@ class Progress:
                 self.aborted.clear()
             case InputsAborted():
                 self.aborted.restore(record)
+            case MessagesPassed():
+                self.passed, self._has_unwritten_passed = Passed(record.ranges), False
+                self._has_stored_passed = True
             case SeeksCounted():
                 self.epoch = record.epoch
             case Redelivered():
@@ -327,12 +383,13 @@ class Progress:
         """Finish recovery after the last `restore`."""
         self.counts.forget_acknowledged(self.cursor)
         self.aborted.loaded(end_ordinal)
+        self._passed_loaded()
 
     def snapshot(self) -> list[StateRecord]:
         """Return the records that follow a creation at `min(start, cursor.floor)`."""
         name = self._name
         floor = self.cursor.floor
-        records: list[StateRecord] = []
+        records: list[StateRecord] = [MessagesPassed(name, self.passed.ranges)]
         if self.start < floor:  # peers treat consumed and skipped messages differently (G6)
             records.append(Acknowledged(name, floor, ()))
         if self.epoch:

@@ -13,6 +13,7 @@ from typing import get_args
 from broker.topic.state import (
     encrypted_batches,
     offset_records,
+    passed,
     priority_index,
     recipients,
     replication_records,
@@ -32,6 +33,7 @@ _CORE = (
     priority_index.FORMAT,
     recipients.FORMAT,
     encrypted_batches.FORMAT,
+    passed.FORMAT,
 )
 
 

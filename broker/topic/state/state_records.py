@@ -17,6 +17,7 @@ from operator import attrgetter
 from broker.api.requests import SubscriptionKind
 from broker.topic.state.encrypted_batches import PartlyAcknowledged
 from broker.topic.state.offset_records import OffsetRecord
+from broker.topic.state.passed import MessagesPassed
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.recipients import MessagesAddressed
 from broker.topic.state.record_fields import Reader, Writer
@@ -381,6 +382,7 @@ StateRecord = (
     | ParticipantRecord
     | PrioritiesMarked
     | MessagesAddressed
+    | MessagesPassed
     | PartlyAcknowledged
     | FeatureRecord
 )

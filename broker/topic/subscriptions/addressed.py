@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from broker.selector import AnyFilter, FilterSyntaxError, MessageFilter
 from broker.topic.log.topic_log import TopicLog
+from broker.topic.state.passed import Cause
 from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.subscription_filter import SubscriptionFilter
 from magnetar.entry import EntryView
@@ -18,7 +19,7 @@ def skip_addressed(subscription: HelperHost, log: TopicLog) -> None:
     """Acknowledge the stored messages that are for others. Call it whenever a cursor is set."""
     others = log.recipients.for_others(subscription.name, subscription.cursor.floor)
     if ranges := [(first, end, -1) for first, end in others]:
-        subscription.acknowledge_ordinals(ranges)
+        subscription.acknowledge_ordinals(ranges, Cause.ADDRESSED)
 
 
 def skipping_filter(stored: Sequence[SubscriptionFilter], batch: Buffer) -> MessageFilter | None:

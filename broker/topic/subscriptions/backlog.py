@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.cursor import CHUNK_BITS, CHUNK_ORDINALS, Cursor
+from broker.topic.state.passed import Cause
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.errors import InvalidArgument
 
@@ -44,9 +45,10 @@ async def expire_messages(subscription: Subscription, older_than_ms: int) -> int
     return expired
 
 
-async def skip_below(subscription: Subscription, end: int) -> int:
+async def skip_below(subscription: Subscription, end: int, cause: Cause = Cause.SKIPPED) -> int:
     """Skip all messages before the offset `end`, including prefetched messages."""
     before = subscription.backlog_messages
+    subscription.passing(0, end, cause)
     subscription.acknowledge_below(end)
     skipped = before - subscription.backlog_messages
     await subscription.positioning.withdraw_below(end)

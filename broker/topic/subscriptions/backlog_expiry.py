@@ -14,6 +14,7 @@ from broker.topic.dispatch.expiry import Expiry
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.cursor import full_mask
+from broker.topic.state.passed import Cause
 from broker.topic.subscriptions.acknowledging import Acknowledging
 from broker.topic.subscriptions.host import HelperHost
 from ledger.offload.waiting import limited_wait, short_wait
@@ -112,14 +113,14 @@ class BacklogExpiry:
             await self.run()
         return 0 if self._unfinished or self._expiry.full else self._quiet_until_ms or None
 
-    async def expire_older_than(self, age_ms: int) -> int:
+    async def expire_older_than(self, age_ms: int, cause: Cause = Cause.EXPIRED) -> int:
         """Discard the messages older than `age_ms`, and return how many were discarded.
 
         Messages in flight are kept. The discarded messages are not dead-lettered.
         """
         self._expiry.begin_pass(self._clock.wall_ms(), self._host.policies)
         before = self._host.backlog_messages
-        await self._expire_until(self._clock.wall_ms() - age_ms, by_ttl=False)
+        await self._expire_until(self._clock.wall_ms() - age_ms, by_ttl=False, cause=cause)
         self._host.wake()
         return before - self._host.backlog_messages
 
@@ -150,7 +151,9 @@ class BacklogExpiry:
         elif self._quiet_until_ms is not None and self._lasting_messages != host.backlog_messages:
             yield self._quiet_until_ms
 
-    async def _expire_until(self, time_ms: int, *, by_ttl: bool) -> None:
+    async def _expire_until(
+        self, time_ms: int, *, by_ttl: bool, cause: Cause = Cause.EXPIRED
+    ) -> None:
         """Discard the messages appended up to this time, except for messages in flight.
 
         If `by_ttl` is true, messages that reached `max_deliveries` are also kept, because they must
@@ -177,13 +180,17 @@ class BacklogExpiry:
                 continue
             if first >= end:
                 break
-            self._acknowledging.acknowledge_range(at, first)
+            self._discard(at, first, cause)
             beside = full_mask(min(kept_end, end) - first) & ~mask
             for index in indexes_of(beside):
-                self._acknowledging.acknowledge_range(first + index, first + index + 1)
+                self._discard(first + index, first + index + 1, cause)
             at = max(at, min(kept_end, end))
-        self._acknowledging.acknowledge_range(at, end)
+        self._discard(at, end, cause)
         self._expiry.expired_messages += before - self._host.backlog_messages
+
+    def _discard(self, first: int, end: int, cause: Cause) -> None:
+        self._host.passing(first, end, cause)
+        self._acknowledging.acknowledge_range(first, end)
 
     def _kept_masks(self, *, by_ttl: bool) -> dict[int, int]:
         kept, others = self._view.masks_in_flight(), self._expiry.dead_lettering_masks()

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from broker.api.half_messages import TRANSACTION, TYPE
 from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.state.passed import Cause
 from broker.topic.state.state_records import DelayedCleared, StateRecord
 from broker.topic.subscriptions.cleared import Cleared
 from broker.topic.subscriptions.subscription import Subscription
@@ -56,7 +57,9 @@ class ClearedSubscriptions:
         if self._names:
             places = fired_places(entry.body)
             for subscription, cleared in self._current():
-                subscription.acknowledge_skipped(entry, cleared.fired(entry.first_ordinal, places))
+                mask = cleared.fired(entry.first_ordinal, places)
+                subscription.passing_mask(entry.first_ordinal, mask, Cause.CLEARED)
+                subscription.acknowledge_skipped(entry, mask)
 
     def replayed(self, first_ordinal: int, body: bytes) -> None:
         """Repeat `fired` during recovery, because its acknowledgements may not be stored."""
@@ -64,6 +67,7 @@ class ClearedSubscriptions:
             for subscription, cleared in self._current():
                 if first_ordinal >= cleared.record.counted_ordinal:
                     mask = cleared.fired(first_ordinal, places)
+                    subscription.passing_mask(first_ordinal, mask, Cause.CLEARED)
                     subscription.progress.restore_mask(first_ordinal, mask)
 
     def cancelled(self, position: Position, places: Sequence[SchedulePlace]) -> None:
@@ -81,7 +85,7 @@ class ClearedSubscriptions:
         for subscription, cleared in self._current():
             changes = cleared.changes(subscription.cursor.floor)
             if subscription.durable:
-                records += changes
+                records += [*subscription.progress.take_passed(), *changes]
             if not cleared.record.waiting:
                 subscription.cleared = None
         return records

@@ -211,9 +211,10 @@ class GroupMembers:
         with suppress(FilterSyntaxError):
             if self._stored_filter.compiled() == wanted:
                 return
+        before = self._stored_filter.changing()
         self._stored_filter.restore(record := FilterSet(subscription.name, *texts_of(wanted)))
         if subscription.durable and not subscription.deleted:
-            subscription.write_state(record, lambda _error: None)
+            subscription.store([*before, record])
 
     def _has_only_members(self) -> bool:
         subscription = self._subscription

@@ -13,6 +13,7 @@ from broker.topic.dispatch.host import DispatchHost
 from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.dispatch.view import DispatchView
 from broker.topic.on_done import OnDone
+from broker.topic.state.passed import Cause
 from broker.topic.state.state_records import StateRecord
 from ledger.position import Position
 from magnetar.errors import MagnetarError
@@ -70,7 +71,11 @@ class HelperHost(DispatchHost, Protocol):
 
     def dropping(self, below: int) -> None: ...
 
-    def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None: ...
+    def passing(self, first: int, end: int, cause: Cause) -> None: ...
+
+    def acknowledge_ordinals(
+        self, ranges: Iterable[tuple[int, int, int]], cause: Cause
+    ) -> None: ...
 
     def drop_below(self, ordinal: int) -> None: ...
 

@@ -46,6 +46,7 @@ from broker.topic.meters import Meters
 from broker.topic.on_done import OnDone, done
 from broker.topic.rates.rate_queue import RateQueue
 from broker.topic.state.cursor import Cursor
+from broker.topic.state.passed import Cause
 from broker.topic.state.progress import Progress, ProgressRecord
 from broker.topic.state.state_records import (
     Acknowledged,
@@ -627,6 +628,7 @@ class Subscription:
         """Apply these settings in memory, and return the records to store."""
         before, records = self.settings, list[StateRecord]()
         if (settings.tags, settings.expression) != (before.tags, before.expression):
+            records += self.filter.changing()
             self.filter.restore(FilterSet(self.name, settings.tags, settings.expression))
             records.append(FilterSet(self.name, settings.tags, settings.expression))
             if self.rollout.filters:
@@ -846,7 +848,18 @@ class Subscription:
     def drop_below(self, ordinal: int) -> None:
         """Discard all messages before the offset `ordinal`, in this cluster only."""
         self.dropping(ordinal)
+        self.passing(0, ordinal, Cause.DELETED)
         self.acknowledge_below(ordinal)
+
+    def passing(self, first: int, end: int, cause: Cause) -> None:
+        """Note for traces why the broker is about to acknowledge a range of ordinals."""
+        self.apply_collected()
+        self.progress.passing(first, end, cause)
+
+    def passing_mask(self, first: int, mask: int, cause: Cause) -> None:
+        """Like `passing`, for the ordinal `first + i` of each set bit i of `mask`."""
+        self.apply_collected()
+        self.progress.passing_mask(first, mask, cause)
 
     def acknowledge_below(self, first_ordinal: int) -> None:
         """Acknowledge all messages before the offset `first_ordinal`."""
@@ -862,12 +875,20 @@ class Subscription:
         """Acknowledge messages that the filter rejected or that have expired."""
         self.acknowledging.acknowledge_mask(entry, mask)
 
-    def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None:
+    def acknowledge_ordinals(
+        self, ranges: Iterable[tuple[int, int, int]], cause: Cause = Cause.PEER
+    ) -> None:
         """Acknowledge messages that were consumed in another cluster, even if in flight here.
 
         Each item of `ranges` is (first, end, bitmap). Bit i of the bitmap selects the message at
         offset `first + i`. A bitmap of -1 selects all of `range(first, end)`.
         """
+        ranges = [*ranges]
+        for first, end, mask in ranges:
+            if mask < 0:
+                self.passing(first, end, cause)
+            else:
+                self.passing_mask(first, mask, cause)
         self.acknowledging.acknowledge_ordinals(ranges)
 
     def position_moved(self) -> None:
@@ -934,7 +955,7 @@ class Subscription:
         """Append the record that replaces `cleared`, after what that has dropped so far."""
         if self.durable:
             changes = [] if self.cleared is None else self.cleared.changes(self.cursor.floor)
-            self.store([*changes, record])
+            self.store([*self.progress.take_passed(), *changes, record])
 
     def write_state(self, record: StateRecord, on_done: OnDone) -> None:
         """Append a record to the state ledger."""

@@ -29,6 +29,12 @@ class SubscriptionFilter:
         """Parse the stored filter. Return None if there is none. Raises FilterSyntaxError."""
         return parse_filter(self.tags, self.expression)
 
+    def changing(self) -> list[StateRecord]:
+        """Return the records to store before those of another filter."""
+        self._subscription.apply_collected()
+        had_filter = self.tags not in ("", "*") or bool(self.expression)
+        return self._subscription.progress.changing_filter(had_filter=had_filter)
+
     def restore(self, record: FilterSet) -> None:
         self.tags, self.expression = record.tags, record.expression
         self.is_chosen = True

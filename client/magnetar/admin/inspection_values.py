@@ -58,9 +58,9 @@ class SubscriptionTrace:
     Attributes:
         name: Its name. That of a session is the client id, or the filter of a shared subscription.
         state: `"waiting"` for its first delivery, `"held"` by a consumer, `"failed"` and waiting
-            for redelivery, `"dead_lettering"`, `"dead_lettered"`, `"filtered"` by the
-            subscription's filter, or `"acknowledged"`. A message that was skipped, has expired or
-            precedes the subscription's start counts as acknowledged. The state is `"unknown"` if
+            for redelivery, or `"dead_lettering"`. Once it is out of the backlog:
+            `"acknowledged"`, `"dead_lettered"`, `"rejected"`, `"filtered"`, `"skipped"`,
+            `"cleared"`, `"expired"`, `"reset"` or `"before_start"`. The state is `"unknown"` if
             `reason` says why it cannot be known.
         member: The member of a broadcast group, or empty.
         consumer: The name of the consumer that holds the message.
@@ -69,7 +69,7 @@ class SubscriptionTrace:
         redeliver_at_ms: The end of the redelivery delay, in milliseconds since the epoch, or 0.
         dead_letter_topic: The subscription's dead-letter topic.
         dead_letter_id: The id of the message's copy in that topic, or None.
-        kind: `"group"`, `"mqtt_session"` or `"queue"`. Empty for a subscription of the topic.
+        kind: `"group"`, `"mqtt_session"` or `"queue"`. Empty for an ordinary subscription.
         topic: The topic of the copy that an exchange has made, or empty.
         message_id: The id of that copy, or None.
     """

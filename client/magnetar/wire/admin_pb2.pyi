@@ -7476,7 +7476,7 @@ class SubscriptionTrace(_message.Message):
     MESSAGE_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     state: _builtins.str
-    """"waiting", "held", "failed", "dead_lettering", "dead_lettered", "filtered" or "acknowledged"."""
+    """See magnetar.admin.inspection_values.SubscriptionTrace."""
     member: _builtins.str
     consumer: _builtins.str
     failures: _builtins.int
@@ -9026,6 +9026,7 @@ class MirroredOffset(_message.Message):
     IS_TRANSLATED_FIELD_NUMBER: _builtins.int
     REPLACES_FIELD_NUMBER: _builtins.int
     RESTORED_METADATA_FIELD_NUMBER: _builtins.int
+    PASSED_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """The full name of a partition or plain topic."""
     topic_created_ms: _builtins.int
@@ -9046,6 +9047,10 @@ class MirroredOffset(_message.Message):
     """
     restored_metadata: _builtins.str
     """Set if the group's coordinator is to store a restored topic's offset: the commit's metadata."""
+    @_builtins.property
+    def passed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The moves that were not ordinary commits. Each is three numbers: first offset, end and cause."""
+
     def __init__(
         self,
         *,
@@ -9059,10 +9064,11 @@ class MirroredOffset(_message.Message):
         is_translated: _builtins.bool = ...,
         replaces: _builtins.int | None = ...,
         restored_metadata: _builtins.str | None = ...,
+        passed: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_replaces", b"_replaces", "_restored_metadata", b"_restored_metadata", "replaces", b"replaces", "restored_metadata", b"restored_metadata"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replaces", b"_replaces", "_restored_metadata", b"_restored_metadata", "first_new_ledger_id", b"first_new_ledger_id", "group", b"group", "is_translated", b"is_translated", "offset", b"offset", "replaces", b"replaces", "reset_ms", b"reset_ms", "restored_metadata", b"restored_metadata", "time_ms", b"time_ms", "topic", b"topic", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replaces", b"_replaces", "_restored_metadata", b"_restored_metadata", "first_new_ledger_id", b"first_new_ledger_id", "group", b"group", "is_translated", b"is_translated", "offset", b"offset", "passed", b"passed", "replaces", b"replaces", "reset_ms", b"reset_ms", "restored_metadata", b"restored_metadata", "time_ms", b"time_ms", "topic", b"topic", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__replaces: _TypeAlias = _typing.Literal["replaces"]  # noqa: Y015
     _WhichOneofArgType__replaces: _TypeAlias = _typing.Literal["_replaces", b"_replaces"]  # noqa: Y015

@@ -76,6 +76,9 @@ class Templates:
             static_version=static_version,
         )
         environment.filters.update(
+            without_prefix=lambda texts, prefix: {
+                x: texts[x] for x in texts if not x.startswith(prefix)
+            },
             number=formats.number,
             size=size_text,
             time=formats.time,

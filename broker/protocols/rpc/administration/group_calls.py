@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import chain
 
-from broker.features.groups.api import MirroredOffset
+from broker.features.groups.api import MirroredOffset, passed_of
 from broker.features.groups.share_requests import SharePosition
 from broker.protocols.rpc.administration.peers import Peers
 from broker.protocols.rpc.administration.serves import serves
@@ -70,6 +71,7 @@ class GroupCalls:
                 restored_metadata=one.restored_metadata
                 if one.HasField("restored_metadata")
                 else None,
+                passed=passed_of(one.passed),
             )
             for one in request.offsets
         ]
@@ -96,9 +98,9 @@ async def send_position(
 async def send_offsets(
     peers: Peers, broker: BrokerRegistration, offsets: Sequence[MirroredOffset]
 ) -> Sequence[int]:
-    request = pb.MirrorOffsetsRequest(
-        offsets=[pb.MirroredOffset(**one._asdict()) for one in offsets]
-    )
+    request = pb.MirrorOffsetsRequest()
+    for one in offsets:
+        request.offsets.add(**one._replace(passed=())._asdict()).passed.extend(chain(*one.passed))
     transport = peers.transport(str(broker.address))
     reply = await invoke(transport, "MirrorOffsets", request, pb.MirrorOffsetsReply)
     return reply.done

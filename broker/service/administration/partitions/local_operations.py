@@ -15,7 +15,12 @@ from broker.service.administration.partitions.operation_values import (
     Proposal,
     Removal,
 )
-from broker.service.administration.subscriptions.clearing import TO_END, clearing_targets, skip_to
+from broker.service.administration.subscriptions.clearing import (
+    BY_COUNT,
+    TO_END,
+    clearing_targets,
+    skip_to,
+)
 from broker.service.administration.subscriptions.local import (
     Selection,
     delete_selected,
@@ -124,7 +129,8 @@ class LocalOperations:
                 return {"": max(self._clock.wall_ms() - (amount or 0), 0)}
         if amount is None:
             return await clearing_targets(selected.topic, self._broker.resolver)
-        return {one.member: skip_target(log, one, amount) for one in selected.subscriptions}
+        ends = {one.member: skip_target(log, one, amount) for one in selected.subscriptions}
+        return ends | {BY_COUNT: 1}
 
     async def apply(self, topic: str, key: str, operation_id: str) -> int:
         found = await self._broker.existing_topic(topic)

@@ -35,10 +35,7 @@ class Criteria:
         if query.since_ms < 0 or query.until_ms < 0:
             raise InvalidArgument("the times of a search must be milliseconds since 1970")
         if 0 < query.until_ms <= query.since_ms:
-            raise InvalidArgument(
-                f"the search ends ({query.until_ms}) before it starts ({query.since_ms}); swap the"
-                " two times"
-            )
+            raise InvalidArgument("the search ends before it starts; swap the two times")
         self._query = query
         self._key_bytes = (query.key or "").encode()
         expression = parse_expression(query.where, with_body=True) if query.where.strip() else None

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from broker.topic.state.passed import Cause
 from broker.topic.state.state_records import DelayedCleared
 from broker.topic.state.subscription_name import SEPARATOR
 from broker.topic.subscriptions.backlog import skip_below
@@ -37,6 +38,8 @@ _KEYS: Final = tuple(SEPARATOR + key for key in ("ledger", "entry", "waiting", "
 """The stored keys of `_Waiting` in an operation's targets. No member can have such a name."""
 TO_END: Final = SEPARATOR + "end"
 """The key that marks the targets of a seek to the end."""
+BY_COUNT: Final = SEPARATOR + "count"
+"""The key that tells the targets of a skip from those of clearing a backlog."""
 
 
 async def clearing_targets(topic: Topic, resolver: PolicyResolver) -> Targets:
@@ -73,12 +76,13 @@ def count_cleared(subscription: Subscription, targets: Targets) -> int:
 async def skip_to(topic: Topic, subscription: Subscription, targets: Targets) -> int:
     """Durably drop the messages that `targets` names, and return their number."""
     end = targets.get(subscription.member, targets.get("", 0))
+    cause = Cause.SKIPPED if BY_COUNT in targets else Cause.CLEARED
     if _KEYS[0] not in targets:
-        return await skip_below(subscription, end)
+        return await skip_below(subscription, end, cause)
     waiting = _Waiting(*(targets[key] for key in _KEYS))
     async with subscription.positioning.lock:
         dropped = await _drop_delayed(topic, subscription, waiting, end)
-    return dropped + await skip_below(subscription, end)
+    return dropped + await skip_below(subscription, end, cause)
 
 
 async def _drop_delayed(
@@ -119,6 +123,7 @@ async def _drop_fired(
         for entry in entries:
             if first <= entry.first_ordinal < end:
                 mask = cleared.fired(entry.first_ordinal, fired_places(entry.body))
+                subscription.passing_mask(entry.first_ordinal, mask, Cause.CLEARED)
                 subscription.acknowledge_skipped(entry, mask)
         after = entries[-1].position
         first = max(first, entries[-1].end_ordinal)

@@ -89,14 +89,14 @@ class ExchangeTrace:
     async def _with_letter(
         self, row: SubscriptionTrace, message: StoredMessage, targets: Sequence[TraceTarget]
     ) -> SubscriptionTrace:
-        """Tell a message that a queue has dead-lettered from one that was acknowledged."""
-        is_settled = (row.name, row.state) == (QUEUE_SUBSCRIPTION, "acknowledged")
+        """Find the letter of a message that a queue has dead-lettered, or may have."""
+        is_settled = row.name == QUEUE_SUBSCRIPTION and row.state in ("dead_lettered", "unknown")
         try:
             for target in (one for one in targets if one.died_in and is_settled):
                 if (letter := await self._letter(target, message)) is None:
                     continue
                 row = replace(row, dead_letter_topic=target.topic, dead_letter_id=letter.message_id)
-                if await self._has_twin(message, letter):
+                if row.state == "unknown" and await self._has_twin(message, letter):
                     reason = "it or another message with this content was dead-lettered"
                     return replace(row, state="unknown", reason=reason)
                 reason = letter.properties.get("x-last-death-reason", "")

@@ -22,6 +22,7 @@ from broker.features.queues.routing.message import Message, message_at
 from broker.features.queues.routing.names import mqtt_topic, queue_topic
 from broker.features.queues.routing.values import MQTT_SESSIONS, Queue
 from broker.service.administration.cluster.inspection import OwnerTrace, TraceTarget
+from broker.service.administration.trace.causes import with_cause
 from broker.service.broker import Broker
 from broker.topic.forwarding.copies import view_of
 from broker.topic.log.stored_entry import StoredEntry
@@ -65,13 +66,15 @@ class FeatureTrace:
         return OwnerTrace(replace(trace, others=others, warnings=warnings), tuple(targets))
 
     def _groups(self) -> Iterator[SubscriptionTrace]:
-        groups = self._topic.features.get(Groups)
-        positions = sorted(groups.positions.items() if groups else (), key=lambda x: x[1].offset)
+        if (groups := self._topic.features.get(Groups)) is None:
+            return
+        positions = sorted(groups.positions.items(), key=lambda x: x[1].offset)
         self._warn_if_cut(len(positions), MAX_ROWS, "Kafka groups")
         for name, position in positions[:MAX_ROWS]:
-            state = "acknowledged" if position.offset > self._ordinal else "waiting"
             reason = f"it has committed offset {position.offset}; the message has {self._ordinal}"
-            yield SubscriptionTrace(name, state, reason=reason, kind=GROUP.code)
+            row = SubscriptionTrace(name, "waiting", reason=reason, kind=GROUP.code)
+            is_passed = position.offset > self._ordinal
+            yield with_cause(row, groups.cause_of(name, self._ordinal)) if is_passed else row
 
     async def _sessions(self) -> list[SubscriptionTrace]:
         rows: list[SubscriptionTrace] = []
@@ -88,7 +91,10 @@ class FeatureTrace:
                 copies = {session: one for session, one in copies.items() if session.share}
             self._warn_if_cut(len(copies), MAX_ROWS, "MQTT sessions")
             for session, copy in islice(copies.items(), MAX_ROWS):
-                row = replace(state_in(mqtt.store, session, copy), kind=MQTT_SESSION.code)
+                row = replace(
+                    state_in(mqtt.store, session, copy, found, self._broker.clock.wall_ms()),
+                    kind=MQTT_SESSION.code,
+                )
                 rows.append(row if sees_clients else replace(row, consumer=""))
                 if len(rows) % SESSIONS_PER_TURN == 0:
                     await yield_to_loop()

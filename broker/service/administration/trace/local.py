@@ -16,11 +16,14 @@ from broker.service.administration.messages.stored_messages import (
     index_in,
     message_of,
 )
+from broker.service.administration.trace.causes import with_cause
+from broker.service.administration.trace.exchanges import QUEUE
 from broker.service.administration.trace.features import FeatureTrace
 from broker.service.broker import Broker
 from broker.topic.forwarding.copies import view_of
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.schedule.core import State
+from broker.topic.state.passed import Cause
 from broker.topic.state.subscription_name import group_of
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
@@ -41,7 +44,7 @@ READ_ENTRIES: Final = 100
 
 
 class LocalTrace:
-    """Reports a dead letter as acknowledged. `routed_trace` looks for it in its own topic."""
+    """Knows that a message became a dead letter. `RoutedTrace` finds the letter in its topic."""
 
     def __init__(self, broker: Broker, store: MetadataStore) -> None:
         self._broker = broker
@@ -55,7 +58,9 @@ class LocalTrace:
         position = position_of(message_id, TopicName.parse(topic.name))
         check_ledger_of(topic, position)
         if topic.log.was_trimmed(position.ledger_id):
-            subscriptions = tuple(_trace_in(one, "acknowledged") for one in _sorted(topic))
+            subscriptions = tuple(
+                with_cause(_trace_in(one, ""), Cause.UNKNOWN) for one in _sorted(topic)
+            )
             return OwnerTrace(MessageTrace("deleted", subscriptions=subscriptions))
         entry = await entry_of(topic, position)
         return await self._of_stored(topic, entry, index_in(entry, position))
@@ -152,6 +157,7 @@ def _trace_in(subscription: Subscription, state: str) -> SubscriptionTrace:
         state,
         subscription.member,
         dead_letter_topic=subscription.dead_letter_target,
+        kind=QUEUE if subscription.is_queue else "",
     )
 
 
@@ -160,11 +166,14 @@ def _state_in(
 ) -> SubscriptionTrace:
     bit = 1 << index
     consumer = subscription.view.consumer_with(entry.key, index)
-    wanted = subscription.filter.compiled()
+    is_passed = subscription.cursor.mask(entry.first_ordinal, entry.count) & bit
+    passed = subscription.progress.passed
+    cause = passed.cause_of(entry.first_ordinal + index) if is_passed else None
+    wanted = subscription.filter.compiled() if cause in (None, Cause.UNKNOWN, Cause.PEER) else None
     if consumer is None and wanted is not None and not wanted.wants(view, index):
         return _trace_in(subscription, "filtered")
-    if subscription.cursor.mask(entry.first_ordinal, entry.count) & bit:
-        return _trace_in(subscription, "acknowledged")
+    if is_passed:
+        return with_cause(_trace_in(subscription, ""), cause)
     ((_, history),) = subscription.counts.split(entry.first_ordinal, bit)
     trace = replace(
         _trace_in(subscription, "waiting"), failures=history.count, reason=history.reason

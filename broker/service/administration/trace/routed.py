@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
 from broker.api.single_ids import stored_place
+from broker.features.groups.feature import GROUP
+from broker.features.queues.routing.names import queue_name
 from broker.service.administration.cluster.inspection import OwnerTrace
 from broker.service.administration.limits import PAYLOAD_BYTES
 from broker.service.administration.operation import reads
@@ -13,7 +16,8 @@ from broker.service.administration.routing import Routing
 from broker.service.administration.search.topic_search import TopicSearch
 from broker.service.administration.search.values import SearchQuery
 from broker.service.administration.topics.catalog import AdministeredCatalog
-from broker.service.administration.trace.exchanges import ExchangeTrace
+from broker.service.administration.trace.causes import OPEN_STATES
+from broker.service.administration.trace.exchanges import QUEUE, ExchangeTrace
 from magnetar import dead_letter
 from magnetar.admin.inspection_values import MessageTrace, SubscriptionTrace
 from magnetar.admin.topic_values import StoredMessage
@@ -23,12 +27,14 @@ from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.scheduled_id import ScheduledId
 from magnetar.topic import TopicName
+from metadata.levels import PASSED_MESSAGES
 
 DEAD_LETTERS_S: Final = 3.0
 """How long one trace searches dead-letter topics."""
 CLOCK_SKEW_MS: Final = 300_000
 """How much earlier than its original a dead letter may seem to be stored, by another clock."""
-_SETTLED: Final = ("acknowledged", "filtered")
+_SETTLED: Final = ("dead_lettered", "unknown", "filtered")
+"""The states of a message that may have a dead letter."""
 
 
 class RoutedTrace:
@@ -38,11 +44,13 @@ class RoutedTrace:
         catalog: AdministeredCatalog,
         search: TopicSearch,
         clock: Clock,
+        level: Callable[[], int],
     ) -> None:
         self._routing = routing
         self._catalog = catalog
         self._search = search
         self._clock = clock
+        self._level = level
 
     @reads("messages.trace")
     async def of(self, topic: str, message_id: MessageId | ScheduledId) -> MessageTrace:
@@ -58,20 +66,28 @@ class RoutedTrace:
             entry_id, index = stored_place(message_id.entry_id, max(message_id.batch_index, 0))
             message_id = replace(message_id, entry_id=entry_id, batch_index=index)
         trace = await self._with_dead_letters(trace, name, str(message_id))
-        is_done = all(one.state in ("acknowledged", "filtered") for one in trace.subscriptions)
+        is_done = all(one.state not in OPEN_STATES for one in trace.subscriptions)
         if trace.state == "deleted" and is_done and trace.message is None and not trace.warnings:
             raise MessageNotFound(
-                f"message {message_id} of {name.full} never existed, or it was deleted after every"
-                " subscription had acknowledged it"
+                f"message {message_id} of {name.full} never existed, or it was deleted when no"
+                " subscription needed it any more"
             )
-        return await ExchangeTrace(self._search, self._of_copy, self._clock).completed(
-            trace, targets
+        exchanges = ExchangeTrace(self._search, self._of_copy, self._clock)
+        trace = await exchanges.completed(trace, targets)
+        named = (
+            replace(x, name=queue_name(name)) if x.kind == QUEUE else x for x in trace.subscriptions
         )
+        return replace(trace, subscriptions=tuple(named))
 
     async def _at_owner(self, name: TopicName, message_id: MessageId | ScheduledId) -> OwnerTrace:
-        return await self._routing.at_owner(
+        trace, targets = await self._routing.at_owner(
             name, lambda owner, full: owner.inspection.trace(full, message_id)
         )
+        if self._level() < PASSED_MESSAGES:
+            subscriptions = tuple(map(_doubted, trace.subscriptions))
+            others = tuple(_doubted(x) if x.kind == GROUP.code else x for x in trace.others)
+            trace = replace(trace, subscriptions=subscriptions, others=others)
+        return OwnerTrace(trace, targets)
 
     async def _of_copy(self, copy: StoredMessage) -> OwnerTrace:
         return await self._at_owner(TopicName.parse(copy.topic_name), copy.message_id)
@@ -119,6 +135,12 @@ class RoutedTrace:
             if not (token := page.next_page):
                 return ""
         return f'the topic is too long; use `magnetar search --where "{query.where}"` on it'
+
+
+def _doubted(row: SubscriptionTrace) -> SubscriptionTrace:
+    """Return the row of an owner that may call every message out of the backlog acknowledged."""
+    reason = "it is out of the backlog; the cause is known once all brokers are upgraded"
+    return replace(row, state="unknown", reason=reason) if row.state == "acknowledged" else row
 
 
 def _with_letter(trace: SubscriptionTrace, letters: list[StoredMessage]) -> SubscriptionTrace:

@@ -39,6 +39,7 @@ from broker.topic.state import transaction_records as transactions
 from broker.topic.state.cursor import FULL_CHUNK
 from broker.topic.state.encrypted_batches import PartlyAcknowledged
 from broker.topic.state.origin_map import OriginLedger, OriginRun
+from broker.topic.state.passed import Cause, MessagesPassed
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.recipients import MessagesAddressed
 from broker.topic.state.replication_records import (
@@ -296,6 +297,11 @@ RECORDS: dict[str, StateRecord] = {
     "positioned_with_source": groups.GroupPositioned("g", 300, 7, 5, True),
     "committed_with_source": groups.OffsetsCommitted(
         "g", (Commit("t", 5, 300, "é", 7, 9, 6, Source.CLIENT_AFTER_PEER), Commit("u", 5, -1))
+    ),
+    "messages_passed": MessagesPassed("größe", tuple((x << 20, x + 1 << 20, x) for x in Cause)),
+    "group_passed": groups.GroupPassed("g", ((0, 3, Cause.FIRST_COMMIT), (9, 300, Cause.RESET))),
+    "committed_with_passed": groups.OffsetsCommitted(
+        "g", (Commit("t", 5, 300, reset_ms=6, passed=((9, 300, Cause.RESET),)), Commit("u", 5, 1))
     ),
     "expiry_begun": groups.ExpiryBegun(1_800_000_000_000),
     "offsets_mirrored": groups.OffsetsMirrored(8),

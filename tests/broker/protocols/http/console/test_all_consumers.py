@@ -174,7 +174,8 @@ async def test_a_trace_reaches_groups_sessions_and_the_queues_of_amq_topic(
         await done.confirmed(done.client.publish, "hall/door", b"open", 1)
         await eventually(lambda: world.backlog(topic), 1)
         sent = await first_id(world, topic, b"open")
-        await asyncio.to_thread(commit, world, namespace, "mqtt", {"behind": 0, "past": 1})
+        await asyncio.to_thread(commit, world, namespace, "mqtt", {"behind": 0, "past": 0})
+        await asyncio.to_thread(commit, world, namespace, "mqtt", {"past": 1})
         expected = {
             ("", "billing"): "waiting",
             ("group", "behind"): "waiting",
@@ -189,7 +190,9 @@ async def test_a_trace_reaches_groups_sessions_and_the_queues_of_amq_topic(
 
         copy = await first_id(world, f"{namespace}/alarms", b"open")
         back = {key: one for key, one in expected.items() if key[0] == "mqtt_session"}
-        assert await states(world, f"{namespace}/alarms", copy) == back | {("", "queue"): "waiting"}
+        assert await states(world, f"{namespace}/alarms", copy) == back | {
+            ("queue", "alarms"): "waiting"
+        }
 
         _show(await admin.messages.trace(topic, sent))
         printed = " ".join(capsys.readouterr().out.split())
@@ -239,7 +242,7 @@ async def test_a_trace_follows_exchanges_and_dead_letters(world: World) -> None:
     unique = await first_id(world, mail, b"unique")
 
     assert await states(world, mail, unique) == {
-        ("", "queue"): "waiting",
+        ("queue", "mail"): "waiting",
         ("queue", "strict"): "dead_lettered",
         ("queue", "lenient"): "acknowledged",
         ("queue", "late"): "unknown",
@@ -251,7 +254,7 @@ async def test_a_trace_follows_exchanges_and_dead_letters(world: World) -> None:
     assert own.dead_letter_id == await first_id(world, f"{namespace}/parked", b"unique")
 
     twin = await admin.messages.trace(strict, await first_id(world, strict, b"twin"))
-    assert twin.subscriptions[0].state == "unknown"
+    assert twin.subscriptions[0].state == "acknowledged"
     assert "the copy in queue 'mail' may be another message with this content" in twin.warnings
 
     await admin.permissions.grant("postman", ["consume"], topic=mail)

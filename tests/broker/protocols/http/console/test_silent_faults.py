@@ -101,7 +101,7 @@ async def test_a_subscription_shows_the_messages_that_are_not_acknowledged(
         await eventually(lambda: world.backlog(topic), 1)
         names = {"topic": topic, "subscription": "billing"}
         await user.sign_in(world, tenant_of(topic), "subscription", **names)
-        await user.follow("Show the oldest unacknowledged messages")
+        await user.follow("Show the oldest messages of the backlog")
         await user.sees("The backlog has 1 message, of which consumers hold 1.")
         await user.sees("<b>poison")
     async with world.visitor(tenant_of(await world.topic())) as stranger:
@@ -122,7 +122,7 @@ async def test_a_queue_shows_the_messages_that_are_not_acknowledged(all_ports: W
     async with all_ports.visitor(namespace.split("/")[0]) as owner:
         queue = await owner.get("queue", namespace=namespace, name="labels")
         assert any(one.startswith("backlog?") for one in queue.links)
-        page = await owner.until("The backlog has 1 message", "backlog", **names)
+        page = await owner.until("The queue has 1 ready", "backlog", **names)
         assert "locker" in page.text and "printed" not in page.text
 
 
