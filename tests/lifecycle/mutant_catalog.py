@@ -572,4 +572,18 @@ CATALOG = (
         steps=("publish", "crash_while_idle"),
         symptom="the figures of the idle topics do not return",
     ),
+    Mutant(
+        "trace_calls_everything_acknowledged",
+        "a trace does not ask why a message has left the backlog",
+        (
+            Change(
+                "broker/service/administration/trace/local.py",
+                'return with_cause(_trace_in(subscription, ""), cause)',
+                'return _trace_in(subscription, "acknowledged")',
+            ),
+        ),
+        sites=1,
+        steps=("subscribe", "publish", "trace_outcomes"),
+        symptom="is (skipped|reset|expired) in .* but its trace says",
+    ),
 )
