@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from broker.access.rules import Resource
 from broker.api.requests import NotPermitted, RedriveRequest
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
@@ -69,6 +70,7 @@ async def _topics(call: Call) -> Values:
         "usage": usage,
         "topics": topic_listing(call, topics, "-dead"),
         "queues": await _queues(call, usage.topics),
+        "forbidden": (),
     }
 
 
@@ -153,6 +155,11 @@ async def _dead_letters(call: Call) -> Values:
         "usage": usage,
         "topics": topic_listing(call, (holders[x] for x in targets & holders.keys()), "-dead"),
         "queues": await _queues(call, usage.topics, stats.queue),
+        "forbidden": [
+            name
+            for name in sorted(filter(None, targets))[:MAX_CANDIDATES]
+            if not await call.may(ops.Topics.stats, Resource.named(topic=name))
+        ],
     }
 
 
