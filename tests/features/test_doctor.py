@@ -355,3 +355,15 @@ async def test_a_healthy_cluster_has_no_finding(site):
     for arguments in ((), (TOPIC,)):
         result = await run(site.cluster.service_url, "doctor", *arguments)
         assert (result.exit_code, result.stdout) == (0, "")
+
+
+async def test_a_partial_check_does_not_end_with_no_problems(site):
+    await site.publish()
+    owner = await site.cluster.owner_of(TOPIC)
+    await site.cluster.kill(owner)
+    await site.cluster.restart(owner)
+
+    url = f"magnetar://{site.cluster.address_of(owner)}"
+    result = await diagnosed(url, "note: ")
+
+    assert result.stderr.strip() == "not everything could be checked"
