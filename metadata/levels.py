@@ -26,6 +26,8 @@ SCHEDULE_KEYS: Final = 17
 """The format version from which a delayed message can replace another with the same key."""
 PASSED_MESSAGES: Final = 17
 """The format version from which topics store why subscriptions and groups have passed messages."""
+LAG_STARTS: Final = 17
+"""The format version from which a partition stores the lag of a group that has no commit in it."""
 LEVEL: Final = 17
 """The newest format version that this release can read."""
 MINIMUM: Final = 15

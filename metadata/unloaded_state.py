@@ -25,6 +25,7 @@ class Backlog(NamedTuple):
     messages: int
     oldest_ms: int
     """When the oldest message was stored. It may be a later time, or 0, if that was not known."""
+    is_upper_bound: bool = False
 
 
 class Deadline(NamedTuple):
@@ -85,10 +86,10 @@ def encode_unloaded(state: UnloadedState) -> Json:
         "subscriptions": state.subscriptions,
         "backlog_messages": state.backlog_messages,
         "backlog_bytes": state.backlog_bytes,
-        "backlogs": [[one.subscription, one.messages, one.oldest_ms] for one in state.backlogs],
+        "backlogs": [_without_false([*one]) for one in state.backlogs],
     }
     if state.holds:
-        fields["holds"] = [[*astuple(one)] for one in state.holds]
+        fields["holds"] = [_without_false([*astuple(one)]) for one in state.holds]
     if state.totals:
         fields["totals"] = [[*one] for one in state.totals]
     if state.oldest_uncompacted_ms or state.oldest_compacted_ms:
@@ -108,6 +109,11 @@ def encode_unloaded(state: UnloadedState) -> Json:
     return fields
 
 
+def _without_false(fields: list[Json]) -> list[Json]:
+    """Leave out a backlog's `is_upper_bound` unless it is set."""
+    return fields if fields[-1] else fields[:-1]
+
+
 def decode_unloaded(fields: Any) -> UnloadedState | None:
     """Decode the field of a topic's record. Raises InvalidFrame."""
     if fields is None:
@@ -116,14 +122,14 @@ def decode_unloaded(fields: Any) -> UnloadedState | None:
 
     def backlog(part: Any) -> Backlog:
         match part:
-            case [str(name), int(messages), int(oldest_ms), *_]:
-                return Backlog(name, messages, oldest_ms)
+            case [str(name), int(messages), int(oldest_ms), *more]:
+                return Backlog(name, messages, oldest_ms, more[:1] == [True])
         raise reader.malformed("backlogs")
 
     def hold(part: Any) -> HoldStats:
         match part:
-            case [str(kind), str(name), int(messages), int(oldest_ms), bool(keeps), *_]:
-                return HoldStats(kind, name, messages, oldest_ms, keeps)
+            case [str(kind), str(name), int(messages), int(oldest_ms), bool(keeps), *more]:
+                return HoldStats(kind, name, messages, oldest_ms, keeps, more[:1] == [True])
         raise reader.malformed("holds")
 
     def total(part: Any) -> tuple[str, int]:

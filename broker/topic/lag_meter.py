@@ -21,7 +21,7 @@ class LagTotals(NamedTuple):
     """Numbers of messages that only grow while the topic is loaded."""
 
     published: int
-    """The end of the log, so it includes replicated messages, and delayed ones that are due."""
+    """It includes replicated messages, and delayed ones that are due."""
     acknowledged: int
     failed: int = 0
 
@@ -45,7 +45,8 @@ class LagMeter:
             while samples[0][0] <= now_s - WINDOW_S:
                 del samples[0]
 
-    def read(self, totals: LagTotals, backlog_messages: int, oldest_ms: int) -> Lag:
+    def read(self, totals: LagTotals, backlog: Lag) -> Lag:
+        """Add the rates to a backlog's size and age."""
         now_s = self._clock.monotonic_s()
         recent = (one for one in self._samples if one[0] > now_s - WINDOW_S)
         then_s, before = next(recent, self._samples[-1])
@@ -54,13 +55,19 @@ class LagMeter:
             max(now - then, 0) / elapsed_s for now, then in zip(totals, before, strict=True)
         )
         return _with_forecast(
-            Lag(backlog_messages, oldest_ms, published, acknowledged, failed, None, self._since_ms)
+            replace(
+                backlog,
+                published_per_second=published,
+                acknowledged_per_second=acknowledged,
+                failed_per_second=failed,
+                measured_since_ms=self._since_ms,
+            )
         )
 
 
-def unloaded_lag(backlog_messages: int, oldest_ms: int) -> Lag:
+def unloaded_lag(backlog: Lag) -> Lag:
     """Return the lag in an unloaded topic, to which nobody publishes and acknowledges."""
-    return _with_forecast(Lag(backlog_messages, oldest_ms))
+    return _with_forecast(backlog)
 
 
 def sum_of_lags(partitions: Sequence[Lag | None]) -> Lag | None:
@@ -76,6 +83,7 @@ def sum_of_lags(partitions: Sequence[Lag | None]) -> Lag | None:
             acknowledged_per_second=sum(one.acknowledged_per_second for one in known),
             failed_per_second=sum(one.failed_per_second for one in known),
             measured_since_ms=_earliest(known, lambda one: one.measured_since_ms),
+            is_upper_bound=any(one.is_upper_bound for one in known),
         )
     )
 

@@ -29,10 +29,10 @@ from broker.topic.state.state_records import (
 )
 from broker.topic.state.subscription_name import group_of
 from broker.topic.subscriptions import broadcast_groups
-from broker.topic.subscriptions.addressed import skip_addressed
 from broker.topic.subscriptions.admission import attach
 from broker.topic.subscriptions.agreement import settings_of
 from broker.topic.subscriptions.by_name import Subscriptions
+from broker.topic.subscriptions.hidden import skip_hidden
 from broker.topic.subscriptions.start import (
     is_later_topic,
     kept_from,
@@ -271,7 +271,7 @@ class Subscribing:
             records = [created, *found.progress.take_passed(), *found.set_settings(settings)]
             if durable:
                 found.created = asyncio.ensure_future(self._write(*records))
-            skip_addressed(found, self._log)
+            skip_hidden(found, self._log)
         if found.created is not None:
             await shield(found.created)  # concurrent callers wait for the same write
         return found

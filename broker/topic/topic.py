@@ -69,7 +69,7 @@ from broker.topic.state.state_records import ForwardPlanned
 from broker.topic.state.subscription_name import SEPARATOR, group_of
 from broker.topic.subscribing import Subscribing
 from broker.topic.subscriptions import broadcast_groups
-from broker.topic.subscriptions.addressed import skip_addressed, skipping_filter
+from broker.topic.subscriptions.hidden import skip_hidden, skipping_filter
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic_state import TopicState
 from broker.topic.traffic import TrafficCounter
@@ -263,7 +263,6 @@ class Topic:
         self.forward_queues.resume()
         for subscription in self.state.subscriptions.values():
             subscription.loaded(replicated=subscription.name in self.replication.subscriptions)
-            skip_addressed(subscription, self.log)
         self.publishing.loaded()
         self.schedule.start()
         self.quota.loaded()
@@ -522,7 +521,7 @@ class Topic:
     def add_subscription(self, name: str, kind: SubscriptionKind, floor: int) -> Subscription:
         """Create the local copy of a subscription that is replicated from another cluster."""
         added = self.subscribing.add_replicated(name, kind, floor)
-        skip_addressed(added, self.log)
+        skip_hidden(added, self.log)
         return added
 
     async def delete_subscription(self, name: str) -> None:

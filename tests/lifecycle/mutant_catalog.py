@@ -30,6 +30,34 @@ IDS_START_AGAIN = (
 
 CATALOG = (
     Mutant(
+        "lag_needs_a_commit",
+        "a partition counts the lag of a group only from its first commit",
+        (
+            Change(
+                "broker/features/groups/offset_mirror.py",
+                "await groups.assigned(offset.group, offset.assigned_to)",
+                "pass",
+            ),
+        ),
+        sites=1,
+        steps=("count_for_group",),
+        symptom="a group's lag is",
+    ),
+    Mutant(
+        "backlog_has_aborted_messages",
+        "a subscription passes aborted messages only when it has a consumer",
+        (
+            Change(
+                "broker/topic/subscriptions/hidden.py",
+                "if aborted and subscription.name and not subscription.deleted:",
+                "if False:",
+            ),
+        ),
+        sites=1,
+        steps=("count_for_subscription",),
+        symptom="the lag of a subscription is shown as",
+    ),
+    Mutant(
         "refusal_deletes_some_partitions",
         "each partition deletes, or refuses, by itself",
         (

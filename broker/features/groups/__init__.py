@@ -15,6 +15,7 @@ coordinator, and its state ledger stores the members and commits.
 - `expiry`: when groups and their offsets expire.
 - `activity`: why groups have rebalanced, and the users of their members.
 - `commit_rates`: how fast the groups of a partition commit.
+- `assignments`, `lag_starts`: give a group a lag where it has no commit, or one beyond the end.
 - `views`: shows the groups of all types in one form, for administrators.
 - `store`, `records`: what a coordinator stores.
 - `offset_mirror`: copies committed offsets to their partitions, and translated ones back.

@@ -21,6 +21,11 @@ Partition = tuple[bytes, int]
 """A topic's id, and a partition's index."""
 
 
+def client_of(host: str, client_id: str) -> str:
+    """Return what identifies a member in its requests to partitions, which name no group."""
+    return f"{host} {client_id[:200]}"
+
+
 class Problem(Enum):
     """The reasons why a group refuses a request. A member reacts to each in its own way."""
 
@@ -275,6 +280,8 @@ class MirroredOffset(NamedTuple):
     """
     restored_metadata: str | None = None
     """The commit's metadata. It is set only if the commit is being restored from a backup."""
+    assigned_to: str | None = None
+    """Set if the group has no commit here: the `client_of` the member that reads the partition."""
     passed: PassedRanges = ()
 
 

@@ -29,7 +29,7 @@ class CommitRates:
         if before is not None and before.reset_ms == after.reset_ms:
             log = self._log
             start = max(before.offset, log.offsets.start, log.deleted_below)
-            self._committed[after.group] += log.messages_between(start, after.offset)
+            self._committed[after.group] += log.visible_between(start, after.offset)
 
     def sample(self, groups: Collection[str]) -> None:
         for group in groups:
@@ -37,7 +37,7 @@ class CommitRates:
             self._meters[group].sample(self.totals(group))
 
     def totals(self, group: str) -> LagTotals:
-        return LagTotals(self._log.end_ordinal, self._committed[group])
+        return LagTotals(self._log.published_messages, self._committed[group])
 
     def meter(self, group: str) -> LagMeter | None:
         return self._meters.get(group)

@@ -39,8 +39,9 @@ from broker.features.groups.api import (
     Wanted,
 )
 from broker.features.groups.assigned_group import AssignedGroup
+from broker.features.groups.assignments import Assignments
 from broker.features.groups.conversion import assigned_members, classic_group, topics_of
-from broker.features.groups.expiry import expired_offsets, group_deadlines
+from broker.features.groups.expiry import expired_offsets, group_deadlines, left_partitions
 from broker.features.groups.group import Group
 from broker.features.groups.records import (
     ExpiryBegun,
@@ -52,7 +53,7 @@ from broker.features.groups.records import (
     MemberStored,
     OffsetsCommitted,
 )
-from broker.features.groups.store import GroupStore, committed, pending_offsets
+from broker.features.groups.store import GroupStore, assigned, committed, pending_offsets
 from broker.features.groups.views import GroupView, view_of
 from broker.settings import GroupLimits
 from broker.topic.log.topic_log import TopicLog
@@ -150,7 +151,12 @@ class Coordinator:
         for name in sorted({*store.groups, *store.members}):
             with self._changing(name, self._group(name)):
                 pass  # starts the sessions of the stored members anew
-        if store.unmirrored:
+        self.assignments = Assignments()
+        for stored in store.groups.values():
+            self.assignments.note(stored)
+        for name, members in store.members.items():
+            self.assignments.note(GroupConverted(name, (*members.values(),)))
+        if store.unmirrored or self.assignments:
             context.on_commit()
 
     @property
@@ -386,7 +392,10 @@ class Coordinator:
         self._begin_expiry()
         for record in records:  # all at once, because a snapshot replaces the earlier records
             self._store.apply(record)
+            self.assignments.note(record)
             self._write_record(record, on_done if record is records[-1] else lambda _error: None)
+        if self.assignments:
+            self._context.on_commit()
 
     # --- offsets
 
@@ -535,11 +544,29 @@ class Coordinator:
     def _deletions(
         self, name: str, partitions: Iterable[str], as_of_ms: int = 0
     ) -> list[GroupRecord]:
-        known = self._store.commits.get(name, {})
+        known = self._store.partitions(name)
         found = [known[one] for one in partitions if one in known]
         return self._committed(
             name, [one._replace(offset=NO_OFFSET, reset_ms=as_of_ms) for one in found]
         )
+
+    async def store_assigned(self, deletions: Mapping[str, Sequence[Commit]]) -> set[str]:
+        """Durably note the partitions that will count the lag of groups without a commit.
+
+        Return the groups for which that is done. Others were deleted, or exceed `max_offsets`.
+        """
+        self._host.refuse_if_closing()
+        room = self._context.limits.max_offsets - sum(map(len, self._store.assigned.values()))
+        stored = set[str]()
+        for name, wanted in deletions.items():
+            known = self._store.assigned.get(name, {})
+            new = [one for one in wanted if known.get(one.partition) != one]
+            if self.exists(name) and len(new) <= room:
+                room -= len(new)
+                self._write([*assigned(name, new)])
+                stored.add(name)
+        await self._host.write_checkpoint()
+        return stored
 
     async def unmirrored(self) -> list[tuple[str, Commit]]:
         """Return (group, commit) for each durable commit that its partition may not have yet."""
@@ -592,6 +619,10 @@ class Coordinator:
         """Return a group's commits by partition. Unlike with `offsets`, some may not be durable."""
         return self._store.commits.get(name, {})
 
+    def partitions(self, name: str) -> Mapping[str, Commit]:
+        """Like `commits`, with NO_OFFSET for the partitions that it has read without a commit."""
+        return self._store.partitions(name)
+
     async def reset(self, name: str, commits: Sequence[Commit]) -> None:
         """Store offsets of a group without members in one record, so all or none apply (K5)."""
         if self.describe(name).state is not GroupState.EMPTY:
@@ -609,14 +640,20 @@ class Coordinator:
         await done(partial(self._delete, name))
 
     def _delete(self, name: str, on_done: OnDone = lambda _error: None, as_of_ms: int = 0) -> None:
-        deletions = self._deletions(name, self._store.commits.get(name, ()), as_of_ms)
+        deletions = self._deletions(name, self._store.partitions(name), as_of_ms)
         self._write([*deletions, GroupDeleted(name)], on_done)
         self.activity.forget(name)
+        self.assignments.forget(name)
 
     def maintain(self) -> None:
         """Delete the groups and the offsets that were not used for the retention time (K14)."""
         if self._store.commits:
             self._begin_expiry()
+        if self.assignments:
+            self._context.on_commit()
+        for name in sorted(self._store.assigned.keys() & self._groups.keys()):
+            if left := left_partitions(self._groups[name].describe(), self._store.assigned[name]):
+                self._write(self._deletions(name, left))
         now_ms = self._clock.wall_ms()
         if now_ms < self._next_expiry_ms or self._host.policies.expiry_suspended:
             return

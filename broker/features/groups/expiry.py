@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 from broker.features.groups.api import (
@@ -58,6 +58,15 @@ def expired_offsets(
     store: GroupStore, group: GroupDescription | AssignedDescription, before_ms: int
 ) -> list[str]:
     """Return the partitions that a running group has left, and last committed before this time."""
+    commits = store.commits.get(group.group, {}).values()
+    old = (x.partition for x in commits if x.time_ms <= before_ms and x.source is not Source.PEER)
+    return left_partitions(group, old)
+
+
+def left_partitions(
+    group: GroupDescription | AssignedDescription, partitions: Iterable[str]
+) -> list[str]:
+    """Return those of the partitions to whose topics no member of a running group subscribes."""
     if isinstance(group, GroupDescription) and group.state is not GroupState.STABLE:
         return []  # a member that is about to join may subscribe to more
     try:
@@ -66,8 +75,6 @@ def expired_offsets(
         return []
     return [
         partition
-        for partition, commit in store.commits.get(group.group, {}).items()
-        if commit.time_ms <= before_ms
-        and commit.source is not Source.PEER
-        and subscribed.isdisjoint((partition, TopicName.parse(partition).base.local))
+        for partition in partitions
+        if subscribed.isdisjoint((partition, TopicName.parse(partition).base.local))
     ]

@@ -15,10 +15,12 @@ from broker.features.groups import records
 from broker.features.groups.api import NO_OFFSET, MirroredOffset
 from broker.features.groups.commit_rates import CommitRates
 from broker.features.groups.coordinator import Coordinator, GroupContext
+from broker.features.groups.lag_starts import LagStarts
 from broker.features.groups.records import (
     GroupPassed,
     GroupPositioned,
     GroupRecord,
+    LagStarted,
     OffsetsCommitted,
     OffsetsPending,
 )
@@ -57,6 +59,7 @@ class Groups(TopicFeature):
         self._store = GroupStore()
         self.positions: dict[str, GroupPositioned] = {}
         self._passed: dict[str, GroupPassed] = {}
+        self.lag_starts = LagStarts(topic, context.clock)
         self.commits = CommitRates(topic.log, context.clock)
         self.coordinator: Coordinator | None = None
         self.share_members = ShareMembers(context.limits, context.clock)
@@ -111,20 +114,40 @@ class Groups(TopicFeature):
             record = GroupPositioned(
                 mirrored.group, offset, mirrored.time_ms, mirrored.reset_ms, mirrored.is_translated
             )
-            self.translation.committed(record)  # first, so that a retry repeats it after a crash
+            if known or offset != NO_OFFSET or record.group not in self.lag_starts.offsets:
+                self.translation.committed(record)  # first, so a retry repeats it after a crash
             self.commits.count(known, record)
             self._note_passed(mirrored, known)
             self.restore(record)
             self._translate_soon()
             await done(partial(self._topic.write_state, record))
+            if offset < mirrored.offset and self.positions.get(record.group) is record:
+                await self.lag_starts.set(record.group, mirrored.offset)
 
-    def restore(self, record: GroupRecord | GroupPositioned | GroupPassed | OffsetsPending) -> None:
+    async def assigned(self, group: str, client: str) -> None:
+        """Count the lag of a group that reads this partition without a commit."""
+        if group not in self.positions:
+            self.commits.sample([group])
+            await self.lag_starts.assigned(group, client)
+
+    def beyond_end(self) -> dict[str, int]:
+        """Return the committed offsets that the log has not reached."""
+        end = self._topic.log.end_ordinal
+        return {name: at for name, at in self.lag_starts.offsets.items() if at > end}
+
+    def restore(
+        self, record: GroupRecord | GroupPositioned | GroupPassed | LagStarted | OffsetsPending
+    ) -> None:
         match record:
             case GroupPositioned() if record.offset == NO_OFFSET:
                 self.positions.pop(record.group, None)
                 self._passed.pop(record.group, None)
+                self.lag_starts.forget(record.group)
             case GroupPositioned():
                 self.positions[record.group] = record
+                self.lag_starts.forget(record.group)
+            case LagStarted():
+                self.lag_starts.offsets[record.group] = record.offset
             case GroupPassed():
                 self._passed[record.group] = record
             case OffsetsPending():
@@ -134,6 +157,7 @@ class Groups(TopicFeature):
 
     def snapshot(self) -> Iterator[FeatureRecord]:
         yield from self.positions.values()
+        yield from self.lag_starts.snapshot()
         yield from self._passed.values()
         yield from map(self._readable_by_all, self._store.snapshot())
 
@@ -144,8 +168,13 @@ class Groups(TopicFeature):
         offsets = self.translation.floors()
         for name, position in self.positions.items():
             offsets[name] = min(position.offset, offsets.get(name, position.offset))
+        starts = self.lag_starts.offsets
         for name, offset in offsets.items():
-            yield Hold(GROUP, name, offset, keeps)
+            counted_from = starts.get(name, 0) if name in self.positions else 0
+            yield Hold(GROUP, name, offset, keeps, counted_from=counted_from)
+        for name, offset in starts.items():
+            if name not in offsets:
+                yield Hold(GROUP, name, 0, keeps=False, counted_from=offset, is_assumed=True)
 
     def backlog(self) -> KindBacklog | None:
         """Return the total backlog of the groups that read this partition, or None without groups.
@@ -174,7 +203,7 @@ class Groups(TopicFeature):
         return bool(replication.groups)
 
     def loaded(self) -> None:
-        self.commits.sample(self.positions)
+        self.commits.sample([*self.positions, *self.lag_starts.offsets])
         if self._store.names or self._store.unmirrored:
             self.open_coordinator()
         self._translate_soon()
@@ -189,7 +218,8 @@ class Groups(TopicFeature):
             self._context.on_commit()
 
     def maintain(self) -> None:
-        self.commits.sample(self.positions)
+        self.lag_starts.maintain()
+        self.commits.sample([*self.positions, *self.lag_starts.offsets])
         self._translate_soon()
         if self.coordinator is not None:
             self.coordinator.maintain()

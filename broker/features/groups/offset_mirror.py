@@ -11,26 +11,30 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from broker.access.context import acting_as
+from broker.api.internal_topics import stores_state
 from broker.api.requests import SYSTEM
 from broker.cluster.leaders import Leaders
 from broker.cluster.owner_calls import call_owners
 from broker.cluster.ownership.topic_registry import TopicRegistry
-from broker.features.groups.api import Commit, MirroredOffset, Source
+from broker.features.groups.api import NO_OFFSET, Commit, MirroredOffset, Source
+from broker.features.groups.assignments import Assignment
 from broker.features.groups.coordinator import Coordinator, topic_of
 from broker.features.groups.feature import Groups
 from broker.features.groups.offsets_topic import OffsetsTopic
 from broker.topic.topic import Topic
 from magnetar.concurrency.together import all_done
-from magnetar.errors import MagnetarError, OperationTimeout, TopicNotFound
+from magnetar.errors import InvalidTopicName, MagnetarError, OperationTimeout, TopicNotFound
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
+from metadata.levels import LAG_STARTS
+from serverlib.in_turns import in_turns
 
 INTERVAL_S: Final = 1.0
 TIMEOUT_S: Final = 5.0
@@ -112,32 +116,72 @@ class OffsetMirror:
 
     async def _mirror_all(self) -> None:
         await all_done(
-            self._mirror(TopicName.parse(topic.name), groups.coordinator)
+            self._mirror(TopicName.parse(topic.name), groups.coordinator, topic.level)
             for topic in self._registry.all()
             if (groups := topic.features.get(Groups)) and groups.coordinator is not None
         )
 
-    async def _mirror(self, topic: TopicName, coordinator: Coordinator) -> None:
+    async def _mirror(
+        self, topic: TopicName, coordinator: Coordinator, level: Callable[[], int]
+    ) -> None:
         try:
-            if not (commits := await coordinator.unmirrored()):
-                return
-            copied = await self._copy(topic, commits)
-            async with asyncio.timeout(2 * TIMEOUT_S):
-                await self._offsets_topic.publish(topic, copied)
-            coordinator.mirrored(copied)
-            if len(copied) < len(commits):
-                self.wake()
+            if commits := await coordinator.unmirrored():
+                copied = await self._copy(topic, commits)
+                async with asyncio.timeout(2 * TIMEOUT_S):
+                    await self._offsets_topic.publish(topic, copied)
+                coordinator.mirrored(copied)
+                if len(copied) < len(commits):
+                    self.wake()
+            if coordinator.assignments and level() >= LAG_STARTS:
+                await self._announce(topic, coordinator)
         except (MagnetarError, TimeoutError) as error:
             _log.info("%s: copying committed offsets was postponed: %r", topic, error)
             self.wake()
 
+    async def _announce(self, topic: TopicName, coordinator: Coordinator) -> None:
+        """Tell partitions about the members that read them without a commit."""
+        lacking: dict[Assignment, Commit] = {}
+        async for one in in_turns(coordinator.assignments.all()):
+            if (deletion := await self._without_commit(topic, coordinator, one)) is None:
+                coordinator.assignments.settle(one)
+            else:
+                lacking[one] = deletion
+        if not lacking:
+            return
+        by_group: dict[str, list[Commit]] = {}
+        for one, deletion in lacking.items():
+            by_group.setdefault(one.group, []).append(deletion)
+        stored = await coordinator.store_assigned(by_group)  # so that a deletion finds them
+        notes: dict[MirroredOffset, Assignment] = {}
+        for one, deletion in lacking.items():
+            if one.group in stored:
+                notes[_mirrored(topic, one.group, deletion)._replace(assigned_to=one.client)] = one
+            else:
+                coordinator.assignments.settle(one)
+        for note in await self._deliver(_by_partition(notes)):
+            coordinator.assignments.settle(notes[note])
+
+    async def _without_commit(
+        self, topic: TopicName, coordinator: Coordinator, one: Assignment
+    ) -> Commit | None:
+        """If an assigned partition exists and has no commit, return a commit of NO_OFFSET."""
+        with suppress(InvalidTopicName, TopicNotFound):
+            name = TopicName.parse(_sibling(topic, one.topic).full)
+            if name.partition >= 0 or name.local != one.topic or stores_state(name):
+                return None
+            whole = await self._leaders.describe(name)
+            if one.partition in whole.indexes:
+                local = whole.partition(one.partition).local
+                times_ms = await self._leaders.creation_times(whole, one.partition)
+                commit = coordinator.commits(one.group).get(local)
+                if commit is None or commit.topic_created_ms not in times_ms:
+                    return Commit(local, times_ms[0], NO_OFFSET)
+        return None
+
     async def _copy(self, topic: TopicName, commits: Sequence[GroupCommit]) -> list[GroupCommit]:
         """Return the commits that were copied."""
         copies = {_mirrored(topic, *one): one for one in commits}
-        by_partition: dict[str, list[MirroredOffset]] = {}
-        for one in copies:
-            by_partition.setdefault(one.topic, []).append(one)
-        return [copies[one] for one in await self._deliver(by_partition)]
+        return [copies[one] for one in await self._deliver(_by_partition(copies))]
 
     async def _deliver(
         self, by_topic: Mapping[str, Sequence[MirroredOffset]]
@@ -189,7 +233,18 @@ class OffsetMirror:
             topic = await self._leaders.open(name)
             whole = await self._leaders.describe(name.base)
             if offset.topic_created_ms in (whole.created_ms, topic.log.managed.record.created_ms):
-                await topic.features.open(Groups).position(offset)
+                groups = topic.features.open(Groups)
+                if offset.assigned_to is None:
+                    await groups.position(offset)
+                else:
+                    await groups.assigned(offset.group, offset.assigned_to)
+
+
+def _by_partition(offsets: Iterable[MirroredOffset]) -> dict[str, list[MirroredOffset]]:
+    found: dict[str, list[MirroredOffset]] = {}
+    for one in offsets:
+        found.setdefault(one.topic, []).append(one)
+    return found
 
 
 def _mirrored(topic: TopicName, group: str, commit: Commit) -> MirroredOffset:

@@ -43,6 +43,14 @@ class GroupPassed(FeatureRecord):
     ranges: PassedRanges
 
 
+@dataclass(frozen=True, slots=True)
+class LagStarted(FeatureRecord):
+    """Where a group's lag begins until its next `GroupPositioned`. It needs level `LAG_STARTS`."""
+
+    group: str
+    offset: int
+
+
 # --- in the topic of a coordinator
 
 
@@ -95,6 +103,17 @@ class OffsetsCommitted(FeatureRecord):
 
 
 @dataclass(frozen=True, slots=True)
+class PartitionsAssigned(FeatureRecord):
+    """The partitions that count a group's lag without a commit. It needs level `LAG_STARTS`.
+
+    Each is given as the commit that makes it forget the group.
+    """
+
+    group: str
+    deletions: tuple[Commit, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class OffsetsMirrored(FeatureRecord):
     """A record that the partitions have copies of all commits from before this time."""
 
@@ -122,12 +141,13 @@ GroupRecord = (
     | GroupConverted
     | GroupDeleted
     | OffsetsCommitted
+    | PartitionsAssigned
     | OffsetsMirrored
     | ExpiryBegun
     | MemberStored
     | MemberRemoved
 )
-_Record = GroupRecord | GroupPositioned | GroupPassed | OffsetsPending
+_Record = GroupRecord | GroupPositioned | GroupPassed | LagStarted | OffsetsPending
 
 
 @unique
@@ -144,6 +164,8 @@ class _Kind(IntEnum):
     POSITIONED_WITH_SOURCE = 75
     COMMITTED_WITH_SOURCE = 76
     EXPIRY_BEGUN = 77
+    LAG_STARTED = 78
+    PARTITIONS_ASSIGNED = 79
     OFFSETS_PENDING = 83
     GROUP_PASSED = 144
     COMMITTED_WITH_PASSED = 145
@@ -157,6 +179,11 @@ def _write(record: _Record) -> Writer:
         case GroupPositioned():
             out = Writer(_Kind.GROUP_POSITIONED)
             return out.values(record.group, record.offset + 1, record.time_ms)
+        case LagStarted():
+            return Writer(_Kind.LAG_STARTED).values(record.group, record.offset)
+        case PartitionsAssigned():
+            out = Writer(_Kind.PARTITIONS_ASSIGNED).values(record.group)
+            return _write_commits(out, record.deletions)
         case GroupStored():
             return _write_group(record)
         case GroupDeleted():
@@ -304,6 +331,8 @@ _READERS: Final[Mapping[int, Callable[[Reader], _Record]]] = {
     _Kind.POSITIONED_WITH_SOURCE: lambda data: GroupPositioned(
         data.text(), data.number() - 1, data.number(), data.number(), bool(data.number())
     ),
+    _Kind.LAG_STARTED: lambda data: LagStarted(data.text(), data.number()),
+    _Kind.PARTITIONS_ASSIGNED: lambda data: PartitionsAssigned(data.text(), _read_commits(data)),
     _Kind.COMMITTED_WITH_SOURCE: _read_with_sources,
     _Kind.COMMITTED_WITH_PASSED: _read_with_passed,
     _Kind.GROUP_PASSED: lambda data: GroupPassed(data.text(), read_ranges(data)),

@@ -17,6 +17,7 @@ from broker.features.groups.records import (
     OffsetsCommitted,
     OffsetsMirrored,
     OffsetsPending,
+    PartitionsAssigned,
 )
 from broker.topic.state.passed import NO_END, Cause, Passed
 from broker.topic.state.transaction_state import OpenTransaction
@@ -28,6 +29,7 @@ class GroupStore:
     """The result of all records that were written so far, including those not yet durable."""
 
     __slots__ = (
+        "assigned",
         "commits",
         "count",
         "expiry_begun_ms",
@@ -43,6 +45,8 @@ class GroupStore:
         """The members of the groups whose partitions the coordinator assigns."""
         self.commits: dict[str, dict[str, Commit]] = {}
         """The commits by group and partition."""
+        self.assigned: dict[str, dict[str, Commit]] = {}
+        """The partitions that count a group's lag without a commit, as in `PartitionsAssigned`."""
         self.count = 0
         """The number of commits."""
         self.unmirrored: dict[tuple[str, str], Commit] = {}
@@ -117,6 +121,9 @@ class GroupStore:
                     del self.members[record.group]
             case OffsetsCommitted():
                 self._commit(record.group, record.commits)
+            case PartitionsAssigned():
+                known = self.assigned.setdefault(record.group, {})
+                known.update((one.partition, one) for one in record.deletions)
             case ExpiryBegun():
                 self.expiry_begun_ms = record.time_ms
             case OffsetsMirrored():
@@ -142,6 +149,15 @@ class GroupStore:
         self.count += len(known)
         if not known:
             del self.commits[group]
+        if (assigned := self.assigned.get(group)) is not None:
+            for one in commits:
+                assigned.pop(one.partition, None)
+            if not assigned:
+                del self.assigned[group]
+
+    def partitions(self, group: str) -> dict[str, Commit]:
+        """Return a commit for each partition that knows a group. Some may be of NO_OFFSET."""
+        return self.commits.get(group, {}) | self.assigned.get(group, {})
 
     def snapshot(self) -> Iterator[GroupRecord]:
         yield from self.groups.values()
@@ -152,6 +168,8 @@ class GroupStore:
         for (group, _), one in self.unmirrored.items():
             if one.offset == NO_OFFSET:
                 yield OffsetsCommitted(group, (one,))
+        for group, deletions in self.assigned.items():
+            yield from assigned(group, [*deletions.values()])
         if self.time_ms:
             yield self.mirrored
         if self.expiry_begun_ms:
@@ -162,6 +180,10 @@ def committed(group: str, commits: Sequence[Commit]) -> Iterator[OffsetsCommitte
     """Split commits into records of a bounded size."""
     for start in range(0, len(commits), COMMITS_PER_RECORD):
         yield OffsetsCommitted(group, tuple(commits[start : start + COMMITS_PER_RECORD]))
+
+
+def assigned(group: str, deletions: Sequence[Commit]) -> Iterator[PartitionsAssigned]:
+    return (PartitionsAssigned(group, one.commits) for one in committed(group, deletions))
 
 
 def pending_offsets(transaction: OpenTransaction) -> list[OffsetsPending]:

@@ -80,6 +80,11 @@ def view_of_share(group: ShareGroup) -> GroupView:
     return GroupView(SHARE, STABLE if members else EMPTY, "", members)
 
 
+def assignment_of(member: MemberInfo | AssignedMember) -> dict[str, list[int]]:
+    """Return the partitions of a consumer in each topic that it subscribes to."""
+    return _classic(member) if isinstance(member, MemberInfo) else _assigned(member)
+
+
 def _classic(member: MemberInfo) -> dict[str, list[int]]:
     metadata = next(iter(member.protocols.values()), b"")
     found: dict[str, list[int]] = {name: [] for name in topics_in(metadata) or ()}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Protocol
@@ -31,6 +31,7 @@ from broker.topic.state.transaction_records import (
     TransactionJoined,
 )
 from broker.topic.state.transaction_state import OpenTransaction
+from broker.topic.subscriptions.hidden import skip_aborted
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidArgument, MagnetarError, TransactionAborted, TransactionConflict
@@ -57,6 +58,8 @@ class ParticipantHost(Protocol):
     async def write_checkpoint(self) -> None: ...
 
     def messages_stored(self) -> None: ...
+
+    def subscriptions(self) -> Iterable[Subscription]: ...
 
     def subscription_named(self, name: str, member: str = "") -> Subscription | None: ...
 
@@ -242,6 +245,9 @@ class Participant:
         self._pending_entries -= _entries_of(transaction.acknowledgements)
         for subscription, records in self._by_subscription(transaction).items():
             subscription.pending.release(records)
+        if transaction.status is Status.ABORTED and transaction.ranges:
+            for subscription in host.subscriptions():
+                skip_aborted(subscription, transaction.ranges, host.log)
         host.touch()
         host.messages_stored()
 

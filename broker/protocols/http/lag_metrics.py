@@ -22,7 +22,8 @@ from serverlib.metric_table import ITEMS_PER_PAUSE, PAUSE, MetricTable, Value
 _TEXTS: Final = {
     "messages": "Backlog of a subscription or queue (`kind` is `subscription`), or of a Kafka"
     " consumer group (`group`), in one topic or partition. The `metrics.subscriptions` largest"
-    " backlogs of a broker have series.",
+    " backlogs of a broker have series. It is an upper bound with a filter, with compaction, and"
+    " for a group that has not committed.",
     "seconds": "Age of the oldest message in that backlog, measured every 15 s; 0 until then.",
     "published_per_second": "Messages that enter the backlog, over the last minute.",
     "acknowledged_per_second": "Messages acknowledged or committed, over the last minute.",

@@ -12,6 +12,7 @@ from weakref import WeakValueDictionary
 
 from broker.access.rules import CONSUME, Resource
 from broker.api.refusal import Refusal
+from broker.features.groups.api import client_of
 from broker.protocols.kafka import configs
 from broker.protocols.kafka.client import Client, concurrently
 from broker.protocols.kafka.codec import EncodedItems
@@ -464,12 +465,19 @@ class Fetches:
         }
         fetchers = await self._open(times_ms, DESCRIBE)
         committed = request.isolation_level == READ_COMMITTED
-        version = self._client.header.version
+        version, client_id = self._client.header.version, self._client.header.client_id
         found = await concurrently(
             times_ms,
             lambda key: _listed(key[1], fetchers[key], times_ms[key], committed, version),
             READ_TIMEOUT_S,
         )
+
+        client = client_of(f"/{self._client.address.host}", client_id)
+        for key, listed in found.items():
+            if isinstance(fetcher := fetchers[key], Fetcher) and not isinstance(listed, Exception):
+                fetcher.lookups.note(
+                    client, listed.offset if listed.offset >= 0 else fetcher.end_offset
+                )
 
         def result(key: Key) -> ListedPartition:
             one = found[key]

@@ -73,6 +73,7 @@ class Code(StrEnum):
     GROUP_TOPIC_MISSING = auto()
     GROUP_REBALANCING = auto()
     GROUP_LAGS = auto()
+    GROUP_BEYOND_END = auto()
     MESSAGES_HELD = auto()
     MESSAGES_DROPPED = auto()
     PRODUCER_NAMES = auto()

@@ -18,6 +18,7 @@ from broker.service.doctor.findings import (
     short_name,
 )
 from broker.topic.retention.holds import TRANSACTION
+from magnetar.admin.bounds import bound
 from magnetar.admin.group_values import GroupDetails, Rebalance
 from magnetar.admin.inspection_values import Finding, Subject
 from magnetar.admin.topic_values import GroupMemberStats, GroupStats, HoldStats, TopicStats
@@ -87,6 +88,22 @@ def waits_for_topic(namespace: str, group: str, topic: str) -> Finding:
     )
 
 
+def beyond_end(partition: str, group: str, offset: int, end: int) -> Finding:
+    """Return the finding for a committed offset that its partition has not reached."""
+    namespace = _namespace(TopicName.parse(partition))
+    return Finding(
+        WARNING,
+        Code.GROUP_BEYOND_END,
+        f"consumer group {group!r} has committed the offset {offset:,} in {short_name(partition)},"
+        f" which ends at {end:,}",
+        "a member that starts now begins where its auto.offset.reset says, and one that starts"
+        " after the partition has reached that offset skips the messages before it",
+        "unless the messages are still being copied here, stop the members and reset the group",
+        magnetar("admin groups get", group, namespace=namespace),
+        subject=Subject(KIND, namespace, group),
+    )
+
+
 def of_hold(stats: TopicStats, hold: HoldStats, now_ms: int) -> Finding | None:
     """Return the finding for a group's old backlog, or None if a transaction explains it."""
     topic = TopicName.parse(stats.topic)
@@ -134,7 +151,8 @@ def _of_lag(lag: _Lag, now_ms: int) -> Finding:
     age = duration((now_ms - hold.oldest_backlog_ms) / 1000)
     problem = (
         f"consumer group {group.name!r} of {short_name(lag.topic.full)} is"
-        f" {counted(hold.backlog_messages, 'message')} and {age} behind"
+        f" {bound(upper=hold.is_upper_bound)}{counted(hold.backlog_messages, 'message')} and {age}"
+        " behind"
     )
     command = magnetar("admin groups get", group.name, namespace=namespace)
     is_committing = group.committed_ms > now_ms - LAGGING_S * 1000
@@ -159,6 +177,9 @@ def _of_lag(lag: _Lag, now_ms: int) -> Finding:
             "see whether that member is stuck on a message, or gets more than the others; to skip a"
             " message, stop the members and shift the partition's offset by 1"
         )
+    elif not group.committed_ms and hold.is_upper_bound:
+        problem += f", and its member {_described(readers[0])} has never committed"
+        remedy = "see whether its members are stuck on a message, or do not commit their offsets"
     elif not is_committing and group.committed_ms:
         idle = duration((now_ms - group.committed_ms) / 1000)
         problem += f", and its member {_described(readers[0])} has not committed for {idle}"

@@ -20,6 +20,7 @@ from broker.service.doctor.findings import (
     magnetar,
     short_name,
 )
+from magnetar.admin.bounds import bound_of
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import SubscriptionStats, TopicStats
 from magnetar.dead_letter import REDRIVE
@@ -82,13 +83,22 @@ class _Rules:
         self._name = f"subscription {stats.name!r} of {self._topic}"
         self._reasons = {one.reason: one.text for one in stats.blocked}
         self._age_s = (now_ms - stats.oldest_backlog_ms) / 1000 if stats.oldest_backlog_ms else 0
-        at_least = "at least " if is_partial else ""
-        self._effect = f"its backlog is {at_least}{counted(stats.backlog_messages, 'message')}"
-        if self._age_s >= 1:
-            self._effect += f" and {duration(self._age_s)} old"
-        self._effect += ", and its space is not freed"
+        self._is_partial = is_partial
+        self._effect = self._effect_on(stats)
+
+    def _effect_on(self, stats: SubscriptionStats) -> str:
+        """Describe the backlog of the subscription, or of one of its members."""
+        whose = "its" if stats is self._stats else "that member's"
+        size = bound_of(stats.lag, lower=self._is_partial) + counted(
+            stats.backlog_messages, "message"
+        )
+        effect = f"{whose} backlog is {size}"
+        if (age_s := (self._now_ms - (stats.oldest_backlog_ms or self._now_ms)) / 1000) >= 1:
+            effect += f" and {duration(age_s)} old"
+        effect += ", and its space is not freed"
         if stats.lag is not None and stats.consumers:
-            self._effect += f"; {lag_rules.rates(stats.lag)}"
+            effect += f"; {lag_rules.rates(stats.lag)}"
+        return effect
 
     def _command(self, verb: str) -> str:
         return magnetar(f"admin subscriptions {verb}", self._topic, self._stats.name)
@@ -277,15 +287,17 @@ class _Rules:
                 f" are not dead letters, delete the subscription {REDRIVE!r}",
                 magnetar("dlq redrive", self._topic),
             )
-        away = [one.name for one in stats.members if one.backlog_messages and not one.consumers]
-        options = {"member": away[0]} if away else {}
-        return self._finding(
+        absent = (one for one in stats.members if one.backlog_messages and not one.consumers)
+        away = max(absent, key=lambda one: one.backlog_messages, default=None)
+        options = {"member": away.name} if away else {}
+        found = self._finding(
             Code.NO_CONSUMERS,
-            f"has no consumer for its member {away[0]!r}" if away else "has no consumer",
+            f"has no consumer for its member {away.name!r}" if away else "has no consumer",
             "start its consumer; or, if nobody needs these messages, delete the subscription",
             magnetar("admin subscriptions stats", self._topic, stats.name, **options),
             LAGGING_S if stats.replicated else 0,  # its consumers may be at another site
         )
+        return replace(found, effect=self._effect_on(away)) if away else found
 
     def of_idle_consumers(self) -> Iterator[Finding]:
         stats = self._stats

@@ -35,17 +35,20 @@ class Consuming(NamedTuple):
     name: str
     backlog_messages: int
     oldest_ms: int
+    is_upper_bound: bool
     unacknowledged_messages: int = 0
     consumers: int = 0
     is_durable: bool = True
     totals: LagTotals | None = None
     meter: LagMeter | None = None
     """Both are None in an unloaded topic."""
+    is_uncommitted: bool = False
 
     def lag(self) -> Lag:
+        backlog = Lag(self.backlog_messages, self.oldest_ms, is_upper_bound=self.is_upper_bound)
         if self.meter is None or self.totals is None:
-            return unloaded_lag(self.backlog_messages, self.oldest_ms)
-        return self.meter.read(self.totals, self.backlog_messages, self.oldest_ms)
+            return unloaded_lag(backlog)
+        return self.meter.read(self.totals, backlog)
 
 
 def of_loaded(topic: Topic) -> Iterator[Consuming]:
@@ -56,6 +59,7 @@ def of_loaded(topic: Topic) -> Iterator[Consuming]:
             name=one.name,
             backlog_messages=messages,
             oldest_ms=messages and topic.backlogs.estimated_ms(Hold(SUBSCRIPTION, one.name, 0)),
+            is_upper_bound=one.is_backlog_upper_bound,
             unacknowledged_messages=one.view.messages_in_flight,
             consumers=len(one.consumers),
             is_durable=one.durable,
@@ -74,18 +78,26 @@ def groups_of(topic: Topic) -> Iterator[Consuming]:
                 name=hold.name,
                 backlog_messages=messages,
                 oldest_ms=messages and topic.backlogs.estimated_ms(hold),
+                is_upper_bound=topic.holds.is_upper_bound(hold),
                 totals=groups.commits.totals(hold.name),
                 meter=groups.commits.meter(hold.name),
+                is_uncommitted=hold.is_assumed,
             )
 
 
 def of_unloaded(state: UnloadedState) -> Iterator[Consuming]:
     """Yield those that had a backlog at the unload."""
-    for name, messages, oldest_ms in state.backlogs:
-        yield Consuming(SUBSCRIPTION.code, name, messages, oldest_ms)
+    for backlog in state.backlogs:
+        yield Consuming(SUBSCRIPTION.code, *backlog)
     for hold in state.holds:
         if hold.kind == GROUP.code:
-            yield Consuming(hold.kind, hold.name, hold.backlog_messages, hold.oldest_backlog_ms)
+            yield Consuming(
+                hold.kind,
+                hold.name,
+                hold.backlog_messages,
+                hold.oldest_backlog_ms,
+                hold.is_upper_bound,
+            )
 
 
 async def read_ages(topics: Iterable[Topic]) -> None:

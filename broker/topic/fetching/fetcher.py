@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, Protocol
 
 from broker.api.requests import InitialPosition, OffsetOutOfRange
 from broker.topic.compaction.compactor import Compactor
+from broker.topic.fetching.lookups import Lookups
 from broker.topic.log.compacted_log import CompactedLog, ReadableLog
 from broker.topic.log.holes import LOST
 from broker.topic.log.stored_entry import AbortedEntry, ErasedEntry, StoredEntry
@@ -99,6 +100,7 @@ class Fetcher:
         self._clock = clock
         self._positions: dict[int, Position] = {}
         self._in_use_until_s = 0.0
+        self.lookups = Lookups(clock)
         self.traffic = TrafficCounter(clock.monotonic_s())
         self.waiting: dict[Callable[[], None], None] = {}
         """The callbacks to call whenever messages were stored, and when the topic closes."""

@@ -183,10 +183,19 @@ class TopicLog:
         """Return the number of messages with ordinals in `range(first, end)`, which omits gaps."""
         return self.managed.record.gaps.count(first, end)
 
-    def visible_between(self, first: int, end: int) -> int:
-        """Like `messages_between`, without aborted messages and those that have a recipient."""
-        hidden = self.transactions.aborted, self.recipients.addressed
+    def visible_between(self, first: int, end: int, subscription: str = "") -> int:
+        """Like `messages_between`, without aborted messages and those for another recipient."""
+        hidden = self.transactions.aborted, *self.recipients.of_others(subscription)
         return count_outside(hidden, self.gaps, first, end)
+
+    def is_compacted_at(self, ordinal: int) -> bool:
+        """Return whether compaction may have removed messages from this ordinal on."""
+        return (run := self.compacted_run) is not None and ordinal < run.horizon
+
+    @property
+    def published_messages(self) -> int:
+        """A counter for rates. The messages of a transaction add to it when that commits."""
+        return self.end_ordinal - self.transactions.uncommitted_messages
 
     def first_visible(self, ordinal: int) -> int:
         """Return the lowest ordinal from this one on that is not aborted and has no recipient."""

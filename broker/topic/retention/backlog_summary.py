@@ -41,9 +41,10 @@ class _Behind(NamedTuple):
     messages: int
     key: tuple[str, str]
     """The hold's kind and name."""
+    is_upper_bound: bool
 
     def stats(self, oldest_ms: int) -> HoldStats:
-        return HoldStats(*self.key, self.messages, oldest_ms, self.hold.keeps)
+        return HoldStats(*self.key, self.messages, oldest_ms, self.hold.keeps, self.is_upper_bound)
 
 
 class BacklogSummary:
@@ -132,7 +133,7 @@ class BacklogSummary:
             if start != one.start:
                 oldest_ms = log.append_time_ms  # the backlog is at least this old
             if one.hold.kind is SUBSCRIPTION:
-                backlogs.append(Backlog(one.hold.name, one.messages, oldest_ms))
+                backlogs.append(Backlog(one.hold.name, one.messages, oldest_ms, one.is_upper_bound))
             else:
                 others.append(one.stats(oldest_ms))
         counted = (one.start for one in behind if one.hold.keeps and one.hold.kind.is_backlog)
@@ -157,7 +158,13 @@ class BacklogSummary:
     def _behind(self) -> list[_Behind]:
         holds = self._holds
         found = (
-            _Behind(one, holds.oldest_message(one), messages, (one.kind.code, one.name))
+            _Behind(
+                one,
+                holds.oldest_message(one),
+                messages,
+                (one.kind.code, one.name),
+                holds.is_upper_bound(one),
+            )
             for one in holds
             if (messages := holds.backlog_messages(one)) or one.kind is TRANSACTION
         )

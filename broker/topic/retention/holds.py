@@ -52,6 +52,10 @@ class Hold(NamedTuple):
     """Whether retention waits for it. If not, it gets what retention has left."""
     messages: int | None = None
     """How many messages it needs, if not all from `ordinal` on."""
+    counted_from: int = 0
+    """Where its backlog begins, if it keeps earlier messages too."""
+    is_assumed: bool = False
+    """Whether its client may be elsewhere than at `ordinal`. It then prevents no deletion."""
 
     def __str__(self) -> str:
         return f"{self.kind.noun} {self.name!r}" if self.name else self.kind.noun

@@ -144,10 +144,10 @@ class Holds:
         start = self.backlog_start(hold)
         if hold.kind is SUBSCRIPTION or hold.kind.is_sparse:
             return start
-        return max(start, self._log.deleted_below)
+        return max(start, hold.counted_from, self._log.deleted_below)
 
     def backlog_messages(self, hold: Hold) -> int:
-        """Return the number of messages that a hold still has to get."""
+        """Return the number of messages that a hold still has to get, for every view of lag."""
         if hold.kind is SUBSCRIPTION:
             subscription = self._subscriptions[hold.name]
             return 0 if subscription.deleted else subscription.backlog_messages
@@ -159,6 +159,13 @@ class Holds:
         log = self._log
         count = log.visible_between if hold.kind.omits_aborted else log.messages_between
         return count(self._stored_start(hold), log.end_ordinal)
+
+    def is_upper_bound(self, hold: Hold) -> bool:
+        """Return whether a hold may get fewer messages than `backlog_messages`."""
+        if hold.kind is SUBSCRIPTION:
+            return self._subscriptions[hold.name].is_backlog_upper_bound
+        may_omit = hold.is_assumed or self._log.is_compacted_at(self._stored_start(hold))
+        return hold.kind.omits_aborted and may_omit and self.backlog_messages(hold) > 0
 
     def backlogs(self) -> list[KindBacklog]:
         """Return the backlog of the subscriptions, and then those of the features' consumers."""
@@ -178,5 +185,6 @@ class Holds:
             for one in self
             if one.kind.before_deletion
             and one.name
+            and not one.is_assumed
             and (one.kind is not PEER or self.backlog_messages(one))
         ]

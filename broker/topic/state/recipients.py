@@ -81,9 +81,12 @@ class Recipients:
 
     def for_others(self, subscription: str, floor: int) -> Iterator[tuple[int, int]]:
         """Yield the ranges from `floor` on that a subscription, or a reader, must not get."""
-        for recipient, ranges in self._by_name.items():
-            if not is_for(recipient, subscription):
-                yield from ranges.between(floor)
+        for ranges in self.of_others(subscription):
+            yield from ranges.between(floor)
+
+    def of_others(self, subscription: str) -> list[Ranges]:
+        """Return the disjoint sets of the messages that a subscription must not get."""
+        return [one for name, one in self._by_name.items() if not is_for(name, subscription)]
 
     def forget_below(self, ordinal: int) -> None:
         self.addressed.forget_below(ordinal)

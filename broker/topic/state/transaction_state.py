@@ -176,6 +176,7 @@ class TransactionState:
         "open",
         "open_from",
         "released",
+        "uncommitted_messages",
     )
 
     def __init__(self) -> None:
@@ -184,6 +185,8 @@ class TransactionState:
         """The first ordinal of any open transaction."""
         self.aborted = Ranges()
         self.released = ReleaseTimes()
+        self.uncommitted_messages = 0
+        """The messages of the open transactions, and of those that were aborted since the load."""
         self.known_from = 0
         """Aborted messages below this ordinal are deleted, and may be missing from `aborted`."""
         self._writing: dict[int, int] = {}
@@ -216,6 +219,7 @@ class TransactionState:
     def appended(self, transaction_id: int, first: int, end: int) -> None:
         """Note an entry of an open transaction, before it is confirmed."""
         self.open[transaction_id].ranges.add(first, end)
+        self.uncommitted_messages += end - first
         self._writing.setdefault(transaction_id, first)
         self.open_from = min(self.open_from, first)
 
@@ -250,6 +254,8 @@ class TransactionState:
         if status is Status.ABORTED:
             for first, end in ended.ranges.between():
                 self.aborted.add(first, end)
+        else:
+            self.uncommitted_messages -= ended.ranges.count(0, NONE_OPEN)
         self._writing.pop(info.transaction_id, None)
         self.open_from = next(iter(self._writing.values()), NONE_OPEN)
         if info.transactional_id:

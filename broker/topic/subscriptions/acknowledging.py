@@ -326,11 +326,14 @@ class Acknowledging:
             self._acknowledge_entry(entry.key, first, entry.count, mask)
             self._writer.write_soon()
 
-    def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None:
+    def acknowledge_ordinals(
+        self, ranges: Iterable[tuple[int, int, int]], *, is_counted: bool
+    ) -> None:
         """Acknowledge ranges of ordinals, as `Progress.acknowledge_ranges` describes."""
         before = self.mark()
         if self._progress.acknowledge_ranges(ranges):
-            self._count_since(before)
+            if is_counted:
+                self._count_since(before)
             self._dispatcher.settle_acknowledged()
             self._writer.write_soon()
             self._dispatcher.schedule()

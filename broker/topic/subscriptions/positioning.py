@@ -15,7 +15,7 @@ from broker.topic.dispatch.consumed_log import ConsumedLog
 from broker.topic.dispatch.mode import Mode
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.subscriptions.absences import Absences
-from broker.topic.subscriptions.addressed import skip_addressed
+from broker.topic.subscriptions.hidden import skip_hidden
 from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.start import kept_from
 from ledger.offload.waiting import StoreUnavailable, limited_wait
@@ -67,7 +67,7 @@ class Positioning:
     def restart(self, after: Position) -> None:
         self._dispatcher.restart(after)
         self._started = True
-        skip_addressed(self._subscription, self._log)
+        skip_hidden(self._subscription, self._log)
 
     async def choose_log(self, request: OpenConsumer) -> None:
         """Switch to the log that the first consumer asks for. It needs `lock`."""

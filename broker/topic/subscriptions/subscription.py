@@ -74,6 +74,7 @@ from broker.topic.subscriptions.epoch_order import EpochOrder
 from broker.topic.subscriptions.expected_consumers import ExpectedConsumers
 from broker.topic.subscriptions.filter_rollout import FilterRollout
 from broker.topic.subscriptions.group_members import GroupMembers
+from broker.topic.subscriptions.hidden import skip_hidden
 from broker.topic.subscriptions.pending import PendingAcknowledgements
 from broker.topic.subscriptions.positioning import Positioning
 from broker.topic.subscriptions.progress_writer import ProgressWriter
@@ -404,10 +405,20 @@ class Subscription:
 
     @property
     def backlog_messages(self) -> int:
-        """The exact number of unacknowledged messages."""
+        """The number of unacknowledged messages. Those that are `hidden` count as acknowledged."""
         cursor = self.cursor
         behind = self._log.messages_between(cursor.floor, self._log.end_ordinal)
         return max(0, behind - cursor.acknowledged_above_floor)
+
+    @property
+    def may_omit_messages(self) -> bool:
+        """Whether only reading the log would tell which of its messages consumers get."""
+        return self.filter.is_selective or self._log.is_compacted_at(self.cursor.floor)
+
+    @property
+    def is_backlog_upper_bound(self) -> bool:
+        """Whether consumers may get fewer messages than `backlog_messages`."""
+        return self.may_omit_messages and self.backlog_messages > self.view.messages_in_flight
 
     @property
     def claimed_backlog(self) -> int:
@@ -418,7 +429,7 @@ class Subscription:
     def lag_totals(self) -> LagTotals:
         view = self.view
         acknowledged = self.acknowledging.acknowledged_messages + view.filtered_messages
-        return LagTotals(self._log.end_ordinal, acknowledged, view.failed_messages)
+        return LagTotals(self._log.published_messages, acknowledged, view.failed_messages)
 
     @property
     def cleared_messages(self) -> int:
@@ -876,20 +887,22 @@ class Subscription:
         self.acknowledging.acknowledge_mask(entry, mask)
 
     def acknowledge_ordinals(
-        self, ranges: Iterable[tuple[int, int, int]], cause: Cause = Cause.PEER
+        self, ranges: Iterable[tuple[int, int, int]], cause: Cause | None = Cause.PEER
     ) -> None:
         """Acknowledge messages that were consumed in another cluster, even if in flight here.
 
         Each item of `ranges` is (first, end, bitmap). Bit i of the bitmap selects the message at
-        offset `first + i`. A bitmap of -1 selects all of `range(first, end)`.
+        offset `first + i`. A bitmap of -1 selects all of `range(first, end)`. Aborted messages have
+        no `cause`, and are left out of the history and the rates.
         """
         ranges = [*ranges]
-        for first, end, mask in ranges:
-            if mask < 0:
-                self.passing(first, end, cause)
-            else:
-                self.passing_mask(first, mask, cause)
-        self.acknowledging.acknowledge_ordinals(ranges)
+        if cause is not None:
+            for first, end, mask in ranges:
+                if mask < 0:
+                    self.passing(first, end, cause)
+                else:
+                    self.passing_mask(first, mask, cause)
+        self.acknowledging.acknowledge_ordinals(ranges, is_counted=cause is not None)
 
     def position_moved(self) -> None:
         """Notify the topic that acknowledgements have become durable."""
@@ -926,13 +939,15 @@ class Subscription:
     def loaded(self, *, replicated: bool = False) -> None:
         """Finish recovery after the last `restore`."""
         self.progress.loaded(self._log.end_ordinal)
+        skip_hidden(self, self._log)
         self.lag_meter.restart(self.lag_totals)
         self.dispatcher.assume_sent_below(self._log.end_ordinal)
         if not replicated:
             self.dead_letter_recovery.start()
             # Up to release 0.6, only acknowledgements show that a consumer has chosen no filter.
             # Those of a replicated subscription may come from a peer, whose filter is unknown.
-            if self.cursor.floor > self.start or self.cursor.acknowledged_above_floor:
+            given = self._log.visible_between(self.start, self._log.end_ordinal, self.name)
+            if self.backlog_messages < given:
                 self.filter.is_chosen = True
         self.group_members.loaded()
         self.expected.loaded()

@@ -25,6 +25,11 @@ class SubscriptionFilter:
         self.is_chosen = False
         """Whether a consumer has chosen the filter, or has chosen to have none."""
 
+    @property
+    def is_selective(self) -> bool:
+        """Whether the filter can reject a message."""
+        return bool(self.expression.strip() or self.tags.strip() not in ("", "*"))
+
     def compiled(self) -> MessageFilter | None:
         """Parse the stored filter. Return None if there is none. Raises FilterSyntaxError."""
         return parse_filter(self.tags, self.expression)

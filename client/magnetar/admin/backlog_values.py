@@ -83,7 +83,10 @@ class DiscardPreview:
     Attributes:
         skipped_messages: The unacknowledged messages that would never be delivered.
         repeated_messages: The acknowledged messages that a seek would deliver again.
+        is_upper_bound: Whether both numbers may include messages that consumers do not get, because
+            of a filter or of compaction.
     """
 
     skipped_messages: int = 0
     repeated_messages: int = 0
+    is_upper_bound: bool = False

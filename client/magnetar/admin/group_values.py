@@ -24,6 +24,7 @@ class GroupSummary:
         topics: The topics that it subscribes to or has offsets in, by name in the namespace.
         lag: The number of messages after its offsets.
         is_lag_complete: False if the lag in some partitions is unknown. `get` finds it.
+        is_lag_upper_bound: As in `GroupPartition`, for any partition.
     """
 
     namespace: str
@@ -34,6 +35,7 @@ class GroupSummary:
     topics: tuple[str, ...] = ()
     lag: int = 0
     is_lag_complete: bool = True
+    is_lag_upper_bound: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,11 +122,14 @@ class GroupPartition:
         offset: The committed offset, or for a share group the first unacknowledged one. None if
             the group has none here.
         end_offset: The offset that the next message will get. None if `problem` is set.
-        lag: The number of stored messages that the group has yet to consume. None if unknown.
+        lag: The number of stored messages that the group has yet to consume. Without an offset, it
+            counts from where a member began to read, and is None if none has.
         oldest_ms: When the oldest of them was stored, in milliseconds since the epoch, or 0.
         committed_ms: When the offset was committed, or 0. Share groups have no such time.
         member_ids: The members that the partition is assigned to. If empty, no member reads it.
         problem: Why the partition's broker gave no figures, or empty.
+        is_lag_upper_bound: Whether the group may get fewer messages, because it has no offset or
+            because of compaction.
     """
 
     topic: str
@@ -136,6 +141,7 @@ class GroupPartition:
     committed_ms: int = 0
     member_ids: tuple[str, ...] = ()
     problem: str = ""
+    is_lag_upper_bound: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,11 +211,13 @@ class OffsetReset:
         namespace: The group's namespace, as tenant/namespace.
         group: The group's name.
         changes: The change in each partition.
+        is_upper_bound: Whether the counts of messages may be too high, as in `GroupPartition`.
     """
 
     namespace: str
     group: str
     changes: tuple[OffsetChange, ...]
+    is_upper_bound: bool = False
 
     @property
     def skipped_messages(self) -> int:

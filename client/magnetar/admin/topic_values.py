@@ -257,6 +257,8 @@ class Lag:
             shrink.
         measured_since_ms: When the topic was loaded, or a consumer arrived after a minute without
             deliveries. 0 if the topic is not loaded.
+        is_upper_bound: Whether consumers may get fewer than `backlog_messages`, because of a filter
+            or of compaction, or because a group has no commit in a partition.
     """
 
     backlog_messages: int = 0
@@ -266,6 +268,7 @@ class Lag:
     failed_per_second: float = 0.0
     drain_seconds: float | None = None
     measured_since_ms: int = 0
+    is_upper_bound: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -283,7 +286,8 @@ class SubscriptionStats:
         created_ms: The creation time, in milliseconds since the epoch.
         filter: The filter expression. Empty means no filter.
         tags: The tag expression that selects messages.
-        backlog_messages: The exact number of unacknowledged messages, delivered or not.
+        backlog_messages: The unacknowledged messages, delivered or not, without aborted ones. See
+            also `Lag.is_upper_bound`.
         unacknowledged_messages: The messages in the backlog that consumers currently hold.
         redelivering_messages: The messages in the backlog that wait to be delivered again.
         outgoing: The traffic to consumers.
@@ -309,8 +313,7 @@ class SubscriptionStats:
         replicated: Whether acknowledgements are sent to the topic's other clusters.
         oldest_backlog_ms: The time when the oldest message in the backlog was stored, in
             milliseconds since the epoch. 0 if there is no backlog or the time is unknown.
-        aborted_messages: The messages in the backlog whose transactions were aborted. They are
-            never delivered, and leave the backlog when a consumer has passed them.
+        aborted_messages: The aborted messages that a broker of release 0.6 counts as backlog.
         filtered_messages: The number of messages that the filter has skipped since the broker
             loaded the topic.
         skipped_tags: The first 20 tags of those messages in each partition, and those that resemble
@@ -552,14 +555,16 @@ class GroupStats:
 
     Attributes:
         name: The group's name.
-        backlog_messages: The number of messages after its offsets, in the partitions for which it
-            has committed one.
+        backlog_messages: The number of messages after its offsets, or without one, after the
+            place at which a member began to read.
         state: `"stable"`, `"rebalancing"`, `"empty"` without members, or empty text if its
             coordinator has not responded.
         members: Its members that subscribe to the topic.
         committed_ms: When it last committed in the topic, or 0 if that is unknown.
         rebalances: If it keeps rebalancing, the departures of members that show it, newest first.
-        lag: The rates at which the backlog grows and shrinks. None if it has no offsets.
+        lag: The rates at which the backlog grows and shrinks. None if it has read nothing.
+        is_uncommitted: Whether it has read the topic without a commit, so that it does not prevent
+            the topic's deletion. False if the topic is not loaded.
     """
 
     name: str
@@ -569,6 +574,7 @@ class GroupStats:
     committed_ms: int = 0
     rebalances: tuple[Rebalance, ...] = ()
     lag: Lag | None = None
+    is_uncommitted: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -584,6 +590,7 @@ class HoldStats:
         oldest_backlog_ms: The time when the oldest of them was stored, in milliseconds since the
             epoch. 0 if it is unknown.
         keeps_messages: Whether retention waits for it. If not, it may miss messages.
+        is_upper_bound: As in `Lag`.
     """
 
     kind: str
@@ -591,6 +598,7 @@ class HoldStats:
     backlog_messages: int = 0
     oldest_backlog_ms: int = 0
     keeps_messages: bool = True
+    is_upper_bound: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -4721,6 +4721,7 @@ class Lag(_message.Message):
     FAILED_PER_SECOND_FIELD_NUMBER: _builtins.int
     DRAIN_SECONDS_FIELD_NUMBER: _builtins.int
     MEASURED_SINCE_MS_FIELD_NUMBER: _builtins.int
+    IS_UPPER_BOUND_FIELD_NUMBER: _builtins.int
     backlog_messages: _builtins.int
     oldest_backlog_ms: _builtins.int
     """0 if unknown."""
@@ -4731,6 +4732,8 @@ class Lag(_message.Message):
     """Until the backlog is gone. Unset if it does not shrink."""
     measured_since_ms: _builtins.int
     """The rates leave out the time before. 0 in an unloaded topic."""
+    is_upper_bound: _builtins.bool
+    """Consumers may get fewer messages, as with a filter."""
     def __init__(
         self,
         *,
@@ -4741,10 +4744,11 @@ class Lag(_message.Message):
         failed_per_second: _builtins.float = ...,
         drain_seconds: _builtins.float | None = ...,
         measured_since_ms: _builtins.int = ...,
+        is_upper_bound: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_drain_seconds", b"_drain_seconds", "drain_seconds", b"drain_seconds"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_drain_seconds", b"_drain_seconds", "acknowledged_per_second", b"acknowledged_per_second", "backlog_messages", b"backlog_messages", "drain_seconds", b"drain_seconds", "failed_per_second", b"failed_per_second", "measured_since_ms", b"measured_since_ms", "oldest_backlog_ms", b"oldest_backlog_ms", "published_per_second", b"published_per_second"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_drain_seconds", b"_drain_seconds", "acknowledged_per_second", b"acknowledged_per_second", "backlog_messages", b"backlog_messages", "drain_seconds", b"drain_seconds", "failed_per_second", b"failed_per_second", "is_upper_bound", b"is_upper_bound", "measured_since_ms", b"measured_since_ms", "oldest_backlog_ms", b"oldest_backlog_ms", "published_per_second", b"published_per_second"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__drain_seconds: _TypeAlias = _typing.Literal["drain_seconds"]  # noqa: Y015
     _WhichOneofArgType__drain_seconds: _TypeAlias = _typing.Literal["_drain_seconds", b"_drain_seconds"]  # noqa: Y015
@@ -4826,7 +4830,7 @@ class SubscriptionStats(_message.Message):
     oldest_backlog_ms: _builtins.int
     """When the oldest message in the backlog was stored. 0 if unknown."""
     aborted_messages: _builtins.int
-    """The part of the backlog whose transactions were aborted."""
+    """The aborted messages that release 0.6 counts as backlog."""
     filtered_messages: _builtins.int
     """Skipped by the filter since the owner loaded the topic."""
     scheduled_messages: _builtins.int
@@ -5360,6 +5364,7 @@ class HoldStats(_message.Message):
     BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
     OLDEST_BACKLOG_MS_FIELD_NUMBER: _builtins.int
     KEEPS_MESSAGES_FIELD_NUMBER: _builtins.int
+    IS_UPPER_BOUND_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
     """"subscription", "group", "mqtt_session", "transaction", "peer", "compaction" or
     "first_subscription".
@@ -5370,6 +5375,8 @@ class HoldStats(_message.Message):
     """When the oldest of these messages was stored. 0 means unknown."""
     keeps_messages: _builtins.bool
     """Whether retention waits for it."""
+    is_upper_bound: _builtins.bool
+    """As in Lag."""
     def __init__(
         self,
         *,
@@ -5378,10 +5385,11 @@ class HoldStats(_message.Message):
         backlog_messages: _builtins.int = ...,
         oldest_backlog_ms: _builtins.int = ...,
         keeps_messages: _builtins.bool = ...,
+        is_upper_bound: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "keeps_messages", b"keeps_messages", "kind", b"kind", "name", b"name", "oldest_backlog_ms", b"oldest_backlog_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "is_upper_bound", b"is_upper_bound", "keeps_messages", b"keeps_messages", "kind", b"kind", "name", b"name", "oldest_backlog_ms", b"oldest_backlog_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5452,12 +5460,14 @@ class GroupStats(_message.Message):
     COMMITTED_MS_FIELD_NUMBER: _builtins.int
     REBALANCES_FIELD_NUMBER: _builtins.int
     LAG_FIELD_NUMBER: _builtins.int
+    IS_UNCOMMITTED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     backlog_messages: _builtins.int
     """The messages after the committed offsets."""
     state: _builtins.str
     """"stable", "rebalancing" or "empty". Unset if it is unknown."""
     committed_ms: _builtins.int
+    is_uncommitted: _builtins.bool
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupMemberStats]: ...
     @_builtins.property
@@ -5476,10 +5486,11 @@ class GroupStats(_message.Message):
         committed_ms: _builtins.int = ...,
         rebalances: _abc.Iterable[Global___Rebalance] | None = ...,
         lag: Global___Lag | None = ...,
+        is_uncommitted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lag", b"lag"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "committed_ms", b"committed_ms", "lag", b"lag", "members", b"members", "name", b"name", "rebalances", b"rebalances", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "committed_ms", b"committed_ms", "is_uncommitted", b"is_uncommitted", "lag", b"lag", "members", b"members", "name", b"name", "rebalances", b"rebalances", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -6675,8 +6686,11 @@ class PreviewDiscardReply(_message.Message):
     ERROR_FIELD_NUMBER: _builtins.int
     SKIPPED_MESSAGES_FIELD_NUMBER: _builtins.int
     REPEATED_MESSAGES_FIELD_NUMBER: _builtins.int
+    IS_UPPER_BOUND_FIELD_NUMBER: _builtins.int
     skipped_messages: _builtins.int
     repeated_messages: _builtins.int
+    is_upper_bound: _builtins.bool
+    """As in Lag."""
     @_builtins.property
     def error(self) -> _broker_pb2.Error: ...
     def __init__(
@@ -6685,10 +6699,11 @@ class PreviewDiscardReply(_message.Message):
         error: _broker_pb2.Error | None = ...,
         skipped_messages: _builtins.int = ...,
         repeated_messages: _builtins.int = ...,
+        is_upper_bound: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "repeated_messages", b"repeated_messages", "skipped_messages", b"skipped_messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "is_upper_bound", b"is_upper_bound", "repeated_messages", b"repeated_messages", "skipped_messages", b"skipped_messages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -9027,6 +9042,7 @@ class MirroredOffset(_message.Message):
     REPLACES_FIELD_NUMBER: _builtins.int
     RESTORED_METADATA_FIELD_NUMBER: _builtins.int
     PASSED_FIELD_NUMBER: _builtins.int
+    ASSIGNED_TO_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """The full name of a partition or plain topic."""
     topic_created_ms: _builtins.int
@@ -9047,6 +9063,8 @@ class MirroredOffset(_message.Message):
     """
     restored_metadata: _builtins.str
     """Set if the group's coordinator is to store a restored topic's offset: the commit's metadata."""
+    assigned_to: _builtins.str
+    """Set if the group has no commit in the partition: the host and client id of its member there."""
     @_builtins.property
     def passed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The moves that were not ordinary commits. Each is three numbers: first offset, end and cause."""
@@ -9065,15 +9083,20 @@ class MirroredOffset(_message.Message):
         replaces: _builtins.int | None = ...,
         restored_metadata: _builtins.str | None = ...,
         passed: _abc.Iterable[_builtins.int] | None = ...,
+        assigned_to: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_replaces", b"_replaces", "_restored_metadata", b"_restored_metadata", "replaces", b"replaces", "restored_metadata", b"restored_metadata"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_assigned_to", b"_assigned_to", "_replaces", b"_replaces", "_restored_metadata", b"_restored_metadata", "assigned_to", b"assigned_to", "replaces", b"replaces", "restored_metadata", b"restored_metadata"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replaces", b"_replaces", "_restored_metadata", b"_restored_metadata", "first_new_ledger_id", b"first_new_ledger_id", "group", b"group", "is_translated", b"is_translated", "offset", b"offset", "passed", b"passed", "replaces", b"replaces", "reset_ms", b"reset_ms", "restored_metadata", b"restored_metadata", "time_ms", b"time_ms", "topic", b"topic", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_assigned_to", b"_assigned_to", "_replaces", b"_replaces", "_restored_metadata", b"_restored_metadata", "assigned_to", b"assigned_to", "first_new_ledger_id", b"first_new_ledger_id", "group", b"group", "is_translated", b"is_translated", "offset", b"offset", "passed", b"passed", "replaces", b"replaces", "reset_ms", b"reset_ms", "restored_metadata", b"restored_metadata", "time_ms", b"time_ms", "topic", b"topic", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__assigned_to: _TypeAlias = _typing.Literal["assigned_to"]  # noqa: Y015
+    _WhichOneofArgType__assigned_to: _TypeAlias = _typing.Literal["_assigned_to", b"_assigned_to"]  # noqa: Y015
     _WhichOneofReturnType__replaces: _TypeAlias = _typing.Literal["replaces"]  # noqa: Y015
     _WhichOneofArgType__replaces: _TypeAlias = _typing.Literal["_replaces", b"_replaces"]  # noqa: Y015
     _WhichOneofReturnType__restored_metadata: _TypeAlias = _typing.Literal["restored_metadata"]  # noqa: Y015
     _WhichOneofArgType__restored_metadata: _TypeAlias = _typing.Literal["_restored_metadata", b"_restored_metadata"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__assigned_to) -> _WhichOneofReturnType__assigned_to | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__replaces) -> _WhichOneofReturnType__replaces | None: ...
     @_typing.overload
@@ -9481,6 +9504,7 @@ class GroupSummary(_message.Message):
     TOPICS_FIELD_NUMBER: _builtins.int
     LAG_FIELD_NUMBER: _builtins.int
     IS_LAG_COMPLETE_FIELD_NUMBER: _builtins.int
+    IS_LAG_UPPER_BOUND_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     name: _builtins.str
     type: _builtins.str
@@ -9490,6 +9514,7 @@ class GroupSummary(_message.Message):
     members: _builtins.int
     lag: _builtins.int
     is_lag_complete: _builtins.bool
+    is_lag_upper_bound: _builtins.bool
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names within the namespace."""
@@ -9505,10 +9530,11 @@ class GroupSummary(_message.Message):
         topics: _abc.Iterable[_builtins.str] | None = ...,
         lag: _builtins.int = ...,
         is_lag_complete: _builtins.bool = ...,
+        is_lag_upper_bound: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_lag_complete", b"is_lag_complete", "lag", b"lag", "members", b"members", "name", b"name", "namespace", b"namespace", "state", b"state", "topics", b"topics", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_lag_complete", b"is_lag_complete", "is_lag_upper_bound", b"is_lag_upper_bound", "lag", b"lag", "members", b"members", "name", b"name", "namespace", b"namespace", "state", b"state", "topics", b"topics", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -9680,6 +9706,7 @@ class GroupPartition(_message.Message):
     COMMITTED_MS_FIELD_NUMBER: _builtins.int
     MEMBER_IDS_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    IS_LAG_UPPER_BOUND_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     partition: _builtins.int
     offset: _builtins.int
@@ -9689,6 +9716,7 @@ class GroupPartition(_message.Message):
     committed_ms: _builtins.int
     problem: _builtins.str
     """Why the partition's broker gave no figures."""
+    is_lag_upper_bound: _builtins.bool
     @_builtins.property
     def member_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -9703,10 +9731,11 @@ class GroupPartition(_message.Message):
         committed_ms: _builtins.int = ...,
         member_ids: _abc.Iterable[_builtins.str] | None = ...,
         problem: _builtins.str = ...,
+        is_lag_upper_bound: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset", "_lag", b"_lag", "_offset", b"_offset", "end_offset", b"end_offset", "lag", b"lag", "offset", b"offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset", "_lag", b"_lag", "_offset", b"_offset", "committed_ms", b"committed_ms", "end_offset", b"end_offset", "lag", b"lag", "member_ids", b"member_ids", "offset", b"offset", "oldest_ms", b"oldest_ms", "partition", b"partition", "problem", b"problem", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset", "_lag", b"_lag", "_offset", b"_offset", "committed_ms", b"committed_ms", "end_offset", b"end_offset", "is_lag_upper_bound", b"is_lag_upper_bound", "lag", b"lag", "member_ids", b"member_ids", "offset", b"offset", "oldest_ms", b"oldest_ms", "partition", b"partition", "problem", b"problem", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__end_offset: _TypeAlias = _typing.Literal["end_offset"]  # noqa: Y015
     _WhichOneofArgType__end_offset: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset"]  # noqa: Y015
@@ -9922,8 +9951,10 @@ class OffsetReset(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     GROUP_FIELD_NUMBER: _builtins.int
     CHANGES_FIELD_NUMBER: _builtins.int
+    IS_UPPER_BOUND_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     group: _builtins.str
+    is_upper_bound: _builtins.bool
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetChange]: ...
     def __init__(
@@ -9932,10 +9963,11 @@ class OffsetReset(_message.Message):
         namespace: _builtins.str = ...,
         group: _builtins.str = ...,
         changes: _abc.Iterable[Global___OffsetChange] | None = ...,
+        is_upper_bound: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "group", b"group", "namespace", b"namespace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "group", b"group", "is_upper_bound", b"is_upper_bound", "namespace", b"namespace"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -9972,9 +10004,12 @@ class ResetGroupRequest(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     GROUP_FIELD_NUMBER: _builtins.int
     CHANGES_FIELD_NUMBER: _builtins.int
+    IS_UPPER_BOUND_FIELD_NUMBER: _builtins.int
     FORWARDED_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     group: _builtins.str
+    is_upper_bound: _builtins.bool
+    """As in the preview. It has no effect."""
     forwarded: _builtins.bool
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetChange]: ...
@@ -9984,11 +10019,12 @@ class ResetGroupRequest(_message.Message):
         namespace: _builtins.str = ...,
         group: _builtins.str = ...,
         changes: _abc.Iterable[Global___OffsetChange] | None = ...,
+        is_upper_bound: _builtins.bool = ...,
         forwarded: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "forwarded", b"forwarded", "group", b"group", "namespace", b"namespace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "forwarded", b"forwarded", "group", b"group", "is_upper_bound", b"is_upper_bound", "namespace", b"namespace"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -10181,6 +10217,7 @@ class PartitionLags(_message.Message):
     IS_COMPLETE_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
     SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
+    UPPER_BOUNDS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     loaded: _builtins.bool
     is_complete: _builtins.bool
@@ -10188,6 +10225,10 @@ class PartitionLags(_message.Message):
     def groups(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]: ...
     @_builtins.property
     def subscriptions(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]: ...
+    @_builtins.property
+    def upper_bounds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The groups whose lag may be too high."""
+
     def __init__(
         self,
         *,
@@ -10196,10 +10237,11 @@ class PartitionLags(_message.Message):
         is_complete: _builtins.bool = ...,
         groups: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         subscriptions: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        upper_bounds: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "is_complete", b"is_complete", "loaded", b"loaded", "subscriptions", b"subscriptions", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "is_complete", b"is_complete", "loaded", b"loaded", "subscriptions", b"subscriptions", "topic", b"topic", "upper_bounds", b"upper_bounds"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -10367,12 +10409,14 @@ class OffsetPlace(_message.Message):
     OLDEST_MS_FIELD_NUMBER: _builtins.int
     NEW_OFFSET_FIELD_NUMBER: _builtins.int
     NEW_LAG_FIELD_NUMBER: _builtins.int
+    IS_UPPER_BOUND_FIELD_NUMBER: _builtins.int
     end_offset: _builtins.int
     offset: _builtins.int
     lag: _builtins.int
     oldest_ms: _builtins.int
     new_offset: _builtins.int
     new_lag: _builtins.int
+    is_upper_bound: _builtins.bool
     def __init__(
         self,
         *,
@@ -10382,10 +10426,11 @@ class OffsetPlace(_message.Message):
         oldest_ms: _builtins.int = ...,
         new_offset: _builtins.int = ...,
         new_lag: _builtins.int = ...,
+        is_upper_bound: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_lag", b"_lag", "_offset", b"_offset", "lag", b"lag", "offset", b"offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag", b"_lag", "_offset", b"_offset", "end_offset", b"end_offset", "lag", b"lag", "new_lag", b"new_lag", "new_offset", b"new_offset", "offset", b"offset", "oldest_ms", b"oldest_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag", b"_lag", "_offset", b"_offset", "end_offset", b"end_offset", "is_upper_bound", b"is_upper_bound", "lag", b"lag", "new_lag", b"new_lag", "new_offset", b"new_offset", "offset", b"offset", "oldest_ms", b"oldest_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__lag: _TypeAlias = _typing.Literal["lag"]  # noqa: Y015
     _WhichOneofArgType__lag: _TypeAlias = _typing.Literal["_lag", b"_lag"]  # noqa: Y015

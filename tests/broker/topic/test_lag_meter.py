@@ -29,12 +29,12 @@ def test_the_rates_are_those_of_the_last_minute():
         clock.now_s += 1
         meter.sample(totals := LagTotals(1_000 + 2 * second, 5 * second, second))
 
-    assert meter.read(totals, 30, 7) == Lag(30, 7, 2, 5, 1, 10, 1_000)
+    assert meter.read(totals, Lag(30, 7)) == Lag(30, 7, 2, 5, 1, 10, 1_000)
     assert len(meter._samples) <= 15
 
 
 def test_the_sum_of_partitions_has_its_own_forecast():
-    parts = [Lag(10, 9, 1, 5, 1, 2.5, 4), Lag(0, 0, 2, 2, 0, 0, 3), unloaded_lag(30, 8)]
+    parts = [Lag(10, 9, 1, 5, 1, 2.5, 4), Lag(0, 0, 2, 2, 0, 0, 3), unloaded_lag(Lag(30, 8))]
 
     assert sum_of_lags(parts) == Lag(40, 8, 3, 7, 1, 10, 3)
     assert sum_of_lags(parts[2:]).drain_seconds is None
@@ -42,7 +42,7 @@ def test_the_sum_of_partitions_has_its_own_forecast():
 
 
 def test_a_commit_with_a_new_time_of_reset_counts_no_messages():
-    log = SimpleNamespace(end_ordinal=100, messages_between=lambda first, end: end - first)
+    log = SimpleNamespace(published_messages=100, visible_between=lambda first, end: end - first)
     log.offsets = SimpleNamespace(start=0)
     log.deleted_below = 0
     rates, before = CommitRates(log, SetClock()), None

@@ -13,6 +13,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     gateway,
     inspecting,
     kafka,
+    lag,
     mqtt,
     mqtt_exchange,
     offloading,

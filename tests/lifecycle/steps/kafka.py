@@ -11,6 +11,8 @@ from functools import partial
 
 from kafka.record import MemoryRecords
 
+from broker.features.groups.api import SubscribedTopic
+from broker.features.groups.consumer_protocol import write_assignment
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, groups
 from broker.protocols.kafka.messages.records import ProducePartition, ProduceRequest, ProduceTopic
@@ -346,13 +348,15 @@ class Group:
     async def offset(self) -> int:
         return (await self._call(lambda x: x.committed(self.name, self.topic.local))).offset
 
-    async def join(self, topic: str) -> str:
+    async def join(self, topic: str, assigned: Iterable[int] = ()) -> str:
         """Become the only member, with a session that needs no heartbeat. Return its id."""
         subscription = struct.pack(f">hih{len(topic)}s", 0, 1, len(topic), topic.encode())
         protocols = [groups.GroupProtocol("range", subscription)]
         join = groups.JoinGroupRequest(self.name, 600_000, 1_000, "", None, "consumer", protocols)
         joined = await self._call(lambda client: client.call(join, 3))
+        own = write_assignment([(b"t", x) for x in assigned], {b"t": SubscribedTopic(topic, 1)})
         sync = groups.SyncGroupRequest(self.name, joined.generation, joined.member_id)
+        sync.assignments = [groups.Assignment(joined.member_id, own)]
         await self._call(lambda client: client.call(sync))
         return joined.member_id
 
@@ -367,11 +371,12 @@ class Group:
 
         await self._call(delete)
 
-    async def batches(self) -> dict[int, set[bytes | None]]:
+    async def batches(self, *, committed: bool = False) -> dict[int, set[bytes | None]]:
         """Return the values of each stored batch, by the offset after it."""
         local, found = self.topic.local, {}
         offset = (await self._call(lambda x: x.offset(local, -2))).offset
-        while records := (await self._call(lambda x, at=offset: x.fetch(local, at))).records:
+        fetch = partial(RawClient.fetch, topic=local, committed=committed)
+        while records := (await self._call(partial(fetch, offset=offset))).records:
             for batch in wire.batches_in(records):
                 header = kafka.header_of(batch)
                 offset = header.base_offset + header.last_offset_delta + 1

@@ -99,10 +99,11 @@ def fetch(
     wait_ms: int = 0,
     max_bytes: int = 1 << 20,
     min_bytes: int = 1,
+    committed: bool = False,
 ) -> records.FetchRequest:
     wanted = [
         records.FetchPartition(index, offset=offset, max_bytes=max_bytes)
         for index, offset in enumerate(offsets)
     ]
     topics = [records.FetchTopic(topic, wanted)]
-    return records.FetchRequest(-1, wait_ms, min_bytes, 1 << 30, topics=topics)
+    return records.FetchRequest(-1, wait_ms, min_bytes, 1 << 30, int(committed), topics=topics)

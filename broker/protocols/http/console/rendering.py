@@ -21,6 +21,7 @@ from broker.protocols.http.console.payloads import FORMATS, format_payload, payl
 from broker.service.doctor.findings import counted, short_name
 from magnetar import __version__
 from magnetar.abridge import abridged
+from magnetar.admin import bounds
 from magnetar.admin.destructive import inspection_first
 from magnetar.admin.inspection_values import Subject
 from magnetar.dead_letter import REDRIVE
@@ -69,6 +70,7 @@ class Templates:
             payload_of=payload_of,
             format_payload=format_payload,
             first=lambda mapping, count: list(islice(mapping.items(), count)),
+            bounds=bounds,
             FORMATS=FORMATS,
             REDRIVE=REDRIVE,
             CHART_MINUTES=MINUTES,

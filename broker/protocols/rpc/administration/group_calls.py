@@ -72,6 +72,7 @@ class GroupCalls:
                 if one.HasField("restored_metadata")
                 else None,
                 passed=passed_of(one.passed),
+                assigned_to=one.assigned_to if one.HasField("assigned_to") else None,
             )
             for one in request.offsets
         ]

@@ -83,7 +83,9 @@ class RemoteGroups:
         request = pb.ListGroupLagsRequest(prefix=prefix, with_subscriptions=with_subscriptions)
         reply = await invoke(self._transport, "ListGroupLags", request, pb.ListGroupLagsReply)
         return [
-            PartitionLags(x.topic, x.loaded, x.is_complete, {**x.groups}, {**x.subscriptions})
+            PartitionLags(
+                x.topic, x.loaded, x.is_complete, {**x.groups}, {**x.subscriptions}, x.upper_bounds
+            )
             for x in reply.partitions
         ]
 

@@ -98,6 +98,8 @@ class GroupListing:
         rows = await asyncio.gather(
             *(self._summary(x, incomplete, bool(unanswered)) for x in found.rows)
         )
+        upper = {(_namespace(one.topic), name) for one in partitions for name in one.upper_bounds}
+        rows = [replace(x, is_lag_upper_bound=(x.namespace, x.name) in upper) for x in rows]
         return GroupList(tuple(rows), replace(found.page, unanswered=unanswered))
 
     async def _summary(
@@ -221,6 +223,7 @@ def _with_groups(
             found.committed_ms,
             found.rebalances,
             one.lag,
+            one.is_uncommitted,
         )
     if (index := TopicName.parse(stats.topic).partition) >= 0:
         groups = {

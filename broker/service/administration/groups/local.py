@@ -16,7 +16,7 @@ from broker.api.internal_topics import GROUP_TOPICS, may_be_internal
 from broker.features.groups.activity import repeated_departures
 from broker.features.groups.api import Commit
 from broker.features.groups.coordinator import Coordinator, topic_of
-from broker.features.groups.feature import Groups, group_backlogs
+from broker.features.groups.feature import GROUP, Groups
 from broker.features.groups.records import FORMAT, GroupRecord
 from broker.features.groups.store import GroupStore
 from broker.features.groups.views import CLASSIC, EMPTY, SHARE, STABLE, GroupView, view_of_share
@@ -39,7 +39,9 @@ from broker.service.administration.paging import STILL_LISTING
 from broker.service.administration.topics.loading_topics import STILL_LOADING, loading_or_closing
 from broker.service.broker import Broker
 from broker.service.doctor import group_rules
+from broker.service.monitoring.lags import groups_of, of_loaded
 from broker.service.monitoring.usage import base_name
+from broker.topic.retention.holds import Hold
 from broker.topic.topic import Topic
 from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.admin.inspection_values import Finding
@@ -119,7 +121,7 @@ class LocalGroups:
         loaded = {one.topic: one for one in self._loaded(prefix)}
         for name, _, _, coordinator in loaded.values():
             rows = [
-                _row(group, coordinator.view(group), coordinator.commits(group))
+                _row(group, coordinator.view(group), coordinator.partitions(group))
                 async for group in _in_turns(coordinator.names)
             ]
             found.append(CoordinatorGroups(name, True, rows))
@@ -187,7 +189,7 @@ class LocalGroups:
             tenant = coordinator_topic.split("/")[2]
             shows_hosts = await may_see_clients(self._broker.access, tenant)
             async for name in _in_turns(coordinator.names):
-                view, commits = coordinator.view(name), coordinator.commits(name)
+                view, commits = coordinator.view(name), coordinator.partitions(name)
                 times_ms = dict.fromkeys(view.topics, 0) if view.members else {}
                 for partition, commit in commits.items():
                     topic = topic_of_partition(partition)
@@ -219,7 +221,7 @@ class LocalGroups:
         return {x: counts[x] async for x in _in_turns(counts) if await visibility.sees_topic(x)}
 
     async def findings(self, topic: str, limit: int) -> list[Finding]:
-        """Find the groups that keep rebalancing or wait for a topic, of one topic or of all."""
+        """Find the groups that keep rebalancing, wait for a topic or are beyond its end."""
         visibility, now_ms = Visibility(self._broker.access), self._broker.clock.wall_ms()
         found: list[Finding] = []
         prefix = topic and topic.removeprefix(PERSISTENT).rpartition("/")[0] + "/"
@@ -235,6 +237,17 @@ class LocalGroups:
                     found.append(group_rules.keeps_rebalancing(where, name, departures))
         for loaded in () if topic else self._loaded():
             found += await self._without_topics(loaded, visibility, limit - len(found))
+        async for partition in _in_turns(self._broker.registry.all()):
+            groups = partition.features.get(Groups)
+            if groups is None or (
+                topic and topic not in (partition.name, base_name(partition.name))
+            ):
+                continue
+            for name, offset in [*groups.beyond_end().items()][: max(limit - len(found), 0)]:
+                sees_group = await visibility.sees_group(namespace_of(partition.name), name)
+                if sees_group and await visibility.sees_topic(partition.name):
+                    end = partition.log.end_ordinal
+                    found.append(group_rules.beyond_end(partition.name, name, offset, end))
         return found
 
     async def _without_topics(
@@ -273,20 +286,29 @@ class LocalGroups:
         def within(wanted: int) -> int:
             return min(max(wanted, start), end)
 
-        if lag is None and offset is not None:
-            lag = log.visible_between(within(offset), end)
+        holds, hold = partition.holds, None
+        if offset is not None:
+            hold = Hold(GROUP, query.group, within(offset))
+        elif not query.is_share and target is None:
+            hold = next((one for one in holds.of_kind(GROUP) if one.name == query.group), None)
+        if lag is None and hold is not None:
+            lag = holds.backlog_messages(hold)
+        is_upper_bound = hold is not None and holds.is_upper_bound(hold)
         if target is None:
-            first = within(log.first_visible(within(offset or 0)))
+            first = within(holds.oldest_message(hold)) if hold else start
             oldest_ms = 0
             with suppress(StoreUnavailable), short_wait():
                 oldest_ms = await partition.owed.runs.append_time_ms(first) if lag else 0
-            return OffsetPlace(end, offset, lag, oldest_ms)
+            return OffsetPlace(end, offset, lag, oldest_ms, is_upper_bound=is_upper_bound)
         value = target.value or 0
         by_kind = {EARLIEST: start, OFFSET: value, SHIFT: (offset or 0) + value}
         new_offset = within(by_kind.get(target.to, end if new_offset is None else new_offset))
-        count = log.messages_between if query.is_share else log.visible_between
-        lag = count(start, end) if lag is None else lag
-        return OffsetPlace(end, offset, lag, 0, new_offset, count(new_offset, end))
+        recipient = query.group if query.is_share else ""
+        if lag is None:
+            lag, is_upper_bound = log.visible_between(start, end, recipient), start < new_offset
+        new_lag = log.visible_between(new_offset, end, recipient)
+        is_upper_bound |= log.is_compacted_at(new_offset)
+        return OffsetPlace(end, offset, lag, 0, new_offset, new_lag, is_upper_bound)
 
 
 def namespace_of(topic: str) -> Resource:
@@ -333,7 +355,7 @@ def _stored_rows(_topic: TopicRecord, records: Sequence[Any]) -> list[GroupRow]:
     for record in records:
         if isinstance(record, GroupRecord):
             store.apply(record)
-    return [_row(name, empty, store.commits.get(name, {})) for name in store.names]
+    return [_row(name, empty, store.partitions(name)) for name in store.names]
 
 
 async def _visible(report: CoordinatorGroups, visibility: Visibility) -> list[GroupRow]:
@@ -349,13 +371,16 @@ async def _visible(report: CoordinatorGroups, visibility: Visibility) -> list[Gr
 
 
 def _loaded_lags(topic: Topic, with_subscriptions: bool) -> PartitionLags:
-    subscriptions = topic.state.subscriptions.items() if with_subscriptions else ()
+    found = [
+        x for x in (of_loaded if with_subscriptions else groups_of)(topic) if x.backlog_messages
+    ]
     return PartitionLags(
         topic.name,
         True,
         True,
-        {name: lag for name, lag in group_backlogs(topic).items() if lag},
-        {name: one.backlog_messages for name, one in subscriptions if one.backlog_messages},
+        {one.name: one.backlog_messages for one in found if one.kind == GROUP.code},
+        {one.name: one.backlog_messages for one in found if one.kind != GROUP.code},
+        [one.name for one in found if one.is_upper_bound],
     )
 
 

@@ -229,9 +229,10 @@ class ConsumerGroups:
         return found
 
     async def _used_topics(self, group: _Group) -> dict[str, TopicDescription]:
-        """Return the topics that the group has offsets in, and that the caller may describe."""
+        """Return the topics that the group has read, and that the caller may describe."""
         if group.record is None:
-            created_ms = [(topic_of_partition(x), one[1]) for x, one in group.commits.items()]
+            known = group.coordinator.partitions(group.name)
+            created_ms = [(topic_of_partition(x), one[1]) for x, one in known.items()]
         else:
             created_ms = [*group.record.topics.items()]
         topics = await self._existing(group, (name for name, _ in created_ms))
@@ -370,7 +371,8 @@ class ConsumerGroups:
             remedy = "choose other partitions" if needs_offset else "name a topic"
             raise InvalidArgument(f"group {quoted(group.name)} has no offsets to move; {remedy}")
         where = group.namespace
-        return OffsetReset(f"{where.tenant}/{where.namespace}", group.name, changes)
+        is_upper_bound = any(places[one.topic, one.partition].is_upper_bound for one in changes)
+        return OffsetReset(f"{where.tenant}/{where.namespace}", group.name, changes, is_upper_bound)
 
     async def _reset(self, group: _Group, given: tuple[OffsetChange, ...]) -> None:
         changes = {(one.topic, one.partition): one for one in given}
@@ -482,4 +484,5 @@ def _partition(
         end_offset=place.end_offset,
         lag=place.lag,
         oldest_ms=place.oldest_ms,
+        is_lag_upper_bound=place.is_upper_bound,
     )

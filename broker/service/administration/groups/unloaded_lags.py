@@ -13,9 +13,10 @@ from broker.api.internal_topics import is_reserved
 from broker.features.groups import records
 from broker.features.groups.api import NO_OFFSET
 from broker.features.groups.feature import GROUP, unloaded_group_backlogs
-from broker.features.groups.records import GroupPositioned
+from broker.features.groups.records import GroupPositioned, LagStarted
 from broker.service.administration.groups.values import PartitionLags
 from broker.service.monitoring.inventory import InventoryTopic
+from broker.service.monitoring.lags import of_unloaded
 from broker.service.monitoring.stored_states import StoredStates
 from broker.topic.state import offset_records, recipients, transaction_records
 from broker.topic.state.offset_records import StartMoved
@@ -55,7 +56,8 @@ async def unloaded_lags(
         groups = unloaded_group_backlogs(state)
         backlogs = {x.subscription: x.messages for x in state.backlogs if with_subscriptions}
         is_complete = not with_subscriptions or sum(backlogs.values()) == state.backlog_messages
-        found[one.name] = PartitionLags(one.name, False, is_complete, groups, backlogs)
+        upper = [x.name for x in of_unloaded(state) if x.is_upper_bound]
+        found[one.name] = PartitionLags(one.name, False, is_complete, groups, backlogs, upper)
         if sum(groups.values()) != _total(state) and not is_reserved(TopicName.parse(one.name)):
             to_read.append(one)
     stored = await states.summaries(to_read, _RECORDS, _stored_lags)
@@ -87,7 +89,7 @@ def _stored_lags(topic: TopicRecord, stored: Sequence[object]) -> dict[str, int]
             transactions.apply(record)
         elif isinstance(record, recipients.MessagesAddressed):
             redriven.apply(record)
-        elif isinstance(record, GroupPositioned):
+        elif isinstance(record, GroupPositioned | LagStarted):
             offsets[record.group] = record.offset
     listed = unloaded_group_backlogs(state)
     # The backlog quota may have evicted messages, but no omitted lag exceeds a listed one.

@@ -57,10 +57,11 @@ class OffsetPlace:
     end_offset: int = 0
     offset: int | None = None
     lag: int | None = None
-    """Without an offset it is None, or for a query with a target, all stored messages."""
+    """If the group has never read here, it is None, or with a target, all stored messages."""
     oldest_ms: int = 0
     new_offset: int = 0
     new_lag: int = 0
+    is_upper_bound: bool = False
 
 
 class GroupRow(NamedTuple):
@@ -95,6 +96,8 @@ class PartitionLags(NamedTuple):
     is_complete: bool
     groups: dict[str, int]
     subscriptions: dict[str, int]
+    upper_bounds: Sequence[str] = ()
+    """The groups and subscriptions whose lag may be too high."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,16 +25,23 @@ async def preview_seek(topic: Topic, subscription: Subscription, where: Where) -
     floor = min(floor, end)
     skipped = subscription.cursor.unacknowledged_below(floor)
     kept = subscription.backlog_messages - skipped
-    return DiscardPreview(skipped, max(topic.log.messages_between(floor, end) - kept, 0))
+    repeated = max(topic.log.visible_between(floor, end, subscription.name) - kept, 0)
+    may_omit = subscription.may_omit_messages or topic.log.is_compacted_at(floor)
+    return DiscardPreview(skipped, repeated, may_omit and skipped + repeated > 0)
+
+
+def preview_of(subscription: Subscription, skipped: int) -> DiscardPreview:
+    return DiscardPreview(skipped, 0, skipped > 0 and subscription.is_backlog_upper_bound)
 
 
 def preview_skip(topic: Topic, subscription: Subscription, messages: int) -> DiscardPreview:
     end = skip_target(topic.log, subscription, messages)
-    return DiscardPreview(subscription.cursor.unacknowledged_below(end))
+    return preview_of(subscription, subscription.cursor.unacknowledged_below(end))
 
 
 def sum_of_previews(previews: Sequence[DiscardPreview]) -> DiscardPreview:
     return DiscardPreview(
         sum(one.skipped_messages for one in previews),
         sum(one.repeated_messages for one in previews),
+        any(one.is_upper_bound for one in previews),
     )

@@ -22,6 +22,7 @@ from broker.service.administration.subscriptions.clearing import (
     skip_to,
 )
 from broker.service.administration.subscriptions.discard_preview import (
+    preview_of,
     preview_seek,
     preview_skip,
     sum_of_previews,
@@ -246,9 +247,9 @@ class LocalSubscriptions:
             return sum_of_previews([preview_skip(owner, one, skip) for one in selected])
         if older_than_ms is not None:
             counts = [await one.backlog_expiry.count_older_than(older_than_ms) for one in selected]
-            return DiscardPreview(sum(counts))
+            return sum_of_previews([*map(preview_of, selected, counts, strict=True)])
         targets = await clearing_targets(owner, self._broker.resolver)
-        return DiscardPreview(sum(count_cleared(one, targets) for one in selected))
+        return sum_of_previews([preview_of(one, count_cleared(one, targets)) for one in selected])
 
     async def analyze_backlog(
         self, topic: str, subscription: str, *, member: str = "", start: MessageId | None = None

@@ -181,6 +181,7 @@ def _sum_of_holds(partitions: Sequence[TopicStats]) -> tuple[HoldStats, ...]:
             sum(one.backlog_messages for one in parts),
             min(filter(None, (one.oldest_backlog_ms for one in parts)), default=0),
             any(one.keeps_messages for one in parts),
+            any(one.is_upper_bound for one in parts),
         )
         for key, parts in by_name.items()
     )
@@ -197,6 +198,7 @@ def _sum_of_groups(partitions: Sequence[TopicStats]) -> tuple[GroupStats, ...]:
             name,
             sum(one.backlog_messages for one in parts),
             lag=sum_of_lags([one.lag for one in parts]),
+            is_uncommitted=all(one.is_uncommitted for one in parts),
         )
         for name, parts in sorted(by_name.items())
     )

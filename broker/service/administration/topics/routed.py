@@ -310,10 +310,10 @@ def _refuse_if_used(stats: TopicStats) -> None:
             f"{stats.topic} has {len(stats.subscriptions)} subscriptions, such as"
             f" {stats.subscriptions[0].name!r}; delete them, or delete the topic by force"
         )
-    if stats.groups:
+    if groups := [one for one in stats.groups if not one.is_uncommitted]:
         raise ResourceInUse(
-            f"{stats.topic} has the offsets of {len(stats.groups)} consumer groups, such as"
-            f" {stats.groups[0].name!r}; delete them, or delete the topic by force"
+            f"{stats.topic} has the offsets of {len(groups)} consumer groups, such as"
+            f" {groups[0].name!r}; delete them, or delete the topic by force"
         )
     if stats.scheduled_messages:
         raise delayed_messages_error(stats.topic, stats.scheduled_messages, "delete by force")

@@ -28,6 +28,7 @@ from magnetar.admin.topic_values import (
     GroupStats,
     Holder,
     HoldStats,
+    Lag,
     LedgerSpace,
     LedgerStats,
     OffloadStats,
@@ -109,7 +110,7 @@ async def topic_stats(
 
 def _groups(groups: Iterable[lags.Consuming]) -> tuple[GroupStats, ...]:
     return tuple(
-        GroupStats(one.name, one.backlog_messages, lag=one.lag())
+        GroupStats(one.name, one.backlog_messages, lag=one.lag(), is_uncommitted=one.is_uncommitted)
         for one in sorted(groups, key=lambda one: one.name)
     )
 
@@ -123,7 +124,7 @@ def _draining(topic: Topic) -> str:
 def unloaded_stats(topic: str, state: UnloadedState) -> TopicStats:
     """Return the statistics that the record of an unloaded topic has."""
     by_name: dict[str, list[SubscriptionStats]] = {}
-    for name, messages, oldest_ms in state.backlogs:
+    for name, messages, oldest_ms, is_upper_bound in state.backlogs:
         by_name.setdefault(group_of(name), []).append(
             SubscriptionStats(
                 member_of(name) or name,
@@ -131,14 +132,17 @@ def unloaded_stats(topic: str, state: UnloadedState) -> TopicStats:
                 backlog_messages=messages,
                 blocked=(Blocked(Block.NO_CONSUMERS.name.lower(), Block.NO_CONSUMERS.value),),
                 oldest_backlog_ms=oldest_ms,
-                lag=unloaded_lag(messages, oldest_ms),
+                lag=unloaded_lag(Lag(messages, oldest_ms, is_upper_bound=is_upper_bound)),
             )
         )
     subscriptions = tuple(
         group_of_members(name, found) if found[0].type is ConsumerType.Broadcast else found[0]
         for name, found in by_name.items()
     )
-    holds = [HoldStats(SUBSCRIPTION.code, *one) for one in state.backlogs[:SHOWN_HOLDS]]
+    holds = [
+        HoldStats(SUBSCRIPTION.code, *one[:3], is_upper_bound=one.is_upper_bound)
+        for one in state.backlogs[:SHOWN_HOLDS]
+    ]
     return TopicStats(
         topic,
         storage_bytes=state.storage_bytes,
@@ -338,19 +342,16 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
         dead_letter_topic=now.dead_letter_topic,
         replicated=name in topic.replication.subscriptions,
         oldest_backlog_ms=oldest_ms,
-        lag=subscription.lag_meter.read(subscription.lag_totals, now.backlog, oldest_ms),
+        lag=subscription.lag_meter.read(
+            subscription.lag_totals,
+            Lag(now.backlog, oldest_ms, is_upper_bound=subscription.is_backlog_upper_bound),
+        ),
         scheduled_messages=topic.scheduled_for(subscription),
         backlog_bytes=topic.log.index.bytes_from(subscription.cursor.floor) if now.backlog else 0,
         last_acknowledged_ms=subscription.acknowledging.last_acknowledged_ms,
         last_delivered_ms=counts.last_delivered_ms,
         filtered_messages=counts.filtered,
         skipped_tags=subscription.view.skipped_tags(),
-        aborted_messages=sum(
-            end - first - subscription.cursor.mask(first, end - first).bit_count()
-            for first, end in topic.log.transactions.aborted.between(
-                subscription.cursor.floor, topic.log.end_ordinal
-            )
-        ),
     )
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
+from operator import itemgetter
 from typing import Final
 
 from broker.access.context import require_principal
@@ -26,6 +27,7 @@ from broker.service.administration.trace.causes import with_cause
 from broker.service.broker import Broker
 from broker.topic.forwarding.copies import view_of
 from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.state.passed import Cause
 from broker.topic.topic import Topic
 from magnetar.admin.inspection_values import MessageTrace, SubscriptionTrace
 from magnetar.errors import InvalidArgument, InvalidFrame
@@ -68,13 +70,17 @@ class FeatureTrace:
     def _groups(self) -> Iterator[SubscriptionTrace]:
         if (groups := self._topic.features.get(Groups)) is None:
             return
-        positions = sorted(groups.positions.items(), key=lambda x: x[1].offset)
-        self._warn_if_cut(len(positions), MAX_ROWS, "Kafka groups")
-        for name, position in positions[:MAX_ROWS]:
-            reason = f"it has committed offset {position.offset}; the message has {self._ordinal}"
+        offsets = {name: one.offset for name, one in groups.positions.items()}
+        offsets |= groups.lag_starts.offsets
+        self._warn_if_cut(len(offsets), MAX_ROWS, "Kafka groups")
+        for name, offset in sorted(offsets.items(), key=itemgetter(1))[:MAX_ROWS]:
+            if name in groups.positions:
+                place, cause = "committed", groups.cause_of(name, self._ordinal)
+            else:
+                place, cause = "not committed since a member began at", Cause.BEFORE_START
+            reason = f"it has {place} offset {offset}; the message has {self._ordinal}"
             row = SubscriptionTrace(name, "waiting", reason=reason, kind=GROUP.code)
-            is_passed = position.offset > self._ordinal
-            yield with_cause(row, groups.cause_of(name, self._ordinal)) if is_passed else row
+            yield with_cause(row, cause) if offset > self._ordinal else row
 
     async def _sessions(self) -> list[SubscriptionTrace]:
         rows: list[SubscriptionTrace] = []

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from magnetar.admin.bounds import bound_of_group, bound_of_partitions, up_to
 from magnetar.cli.admin.arguments import NamespaceOption, Yes, administration, confirm
 from magnetar.cli.admin.discards import (
     Count,
@@ -14,6 +15,7 @@ from magnetar.cli.admin.discards import (
     count,
     report_deletion,
 )
+from magnetar.cli.admin.lag_columns import bounded
 from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
@@ -76,7 +78,7 @@ def list_groups(
             "type": one.type,
             "state": one.state,
             "members": one.members,
-            "lag": one.lag if one.is_lag_complete else f"at least {one.lag:,}",
+            "lag": bounded(bound_of_group(one), one.lag),
             "topics": ", ".join(one.topics),
         }
         for one in found.groups
@@ -107,7 +109,7 @@ def _report(group: GroupDetails) -> None:
             "state": group.state,
             "assignor": group.assignor,
             "coordinator": group.coordinator,
-            "lag": group.lag,
+            "lag": bounded(bound_of_partitions(group.partitions), group.lag),
             "last_commit": when(group.committed_ms),
             "missing_topics": ", ".join(group.missing_topics),
         }
@@ -119,7 +121,8 @@ def _report(group: GroupDetails) -> None:
             "partition": one.partition,
             "offset": _known(one.offset),
             "end": _known(one.end_offset),
-            "lag": one.problem or _known(one.lag),
+            "lag": one.problem
+            or ("-" if one.lag is None else bounded(bound_of_partitions([one]), one.lag)),
             "committed": when(one.committed_ms),
             "read_by": ", ".join(clients[key] for key in one.member_ids) or "nobody",
         }
@@ -200,9 +203,10 @@ def reset(
         dump(output, preview) if output.structured else _show(preview)
         if kind == "time" and value and not output.structured:
             line(f"the group reads from {when(value)} on")
+        skipped, repeated = preview.skipped_messages, preview.repeated_messages
         effect = (
-            f"skips {counted(preview.skipped_messages, 'message')} and repeats"
-            f" {preview.repeated_messages}"
+            f"skips {up_to(preview, skipped)}{counted(skipped, 'message')} and repeats"
+            f" {up_to(preview, repeated)}{repeated}"
         )
         if not dry_run:
             confirm(yes, f"resets group {group}, which {effect}", group)
@@ -243,8 +247,7 @@ def delete(
 
         def lag() -> Count:
             found = admin.groups.get(group, namespace=namespace)
-            is_partial = any(one.problem for one in found.partitions)
-            return Count(found.lag, "at least" if is_partial else "")
+            return Count(found.lag, bound_of_partitions(found.partitions).strip())
 
         confirm_discard(yes, f"deletes group {group} of {namespace} with its backlog", group, lag)
         discarded = count(lag)

@@ -13,6 +13,11 @@ if TYPE_CHECKING:
 _HEADINGS = ("age", "published/s", "acknowledged/s", "failed/s", "gone in")
 
 
+def bounded(words: str, messages: int) -> int | str:
+    """Return the cell of a count, which is text if words such as "up to " precede it."""
+    return f"{words}{messages:,}" if words else messages
+
+
 def lag_columns(lag: Lag | None) -> dict[str, object]:
     """Return the columns, which are empty if the broker has reported no lag."""
     if lag is None:

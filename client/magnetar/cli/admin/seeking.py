@@ -6,6 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from magnetar.admin.bounds import up_to
 from magnetar.cli.admin.discards import Count, backlog_of, is_unreachable, upper_bound
 from magnetar.cli.connected import now_ms
 from magnetar.cli.printing import counted
@@ -23,11 +24,13 @@ class SeekEffect(NamedTuple):
     """The messages that a seek discards and repeats. The latter is None if counting failed."""
 
     discarded: Count
-    repeated: int | None
+    repeated: Count | None
 
     def __str__(self) -> str:
-        repeats = "" if self.repeated is None else f" and repeats {self.repeated}"
-        return f"discards {self.discarded}{repeats}"
+        if self.repeated is None:
+            return f"discards {self.discarded}"
+        repeated = f"{self.repeated.qualifier} {self.repeated.messages}".lstrip()
+        return f"discards {self.discarded} and repeats {repeated}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +54,8 @@ class Seek:
             found = self.admin.subscriptions.preview_discard(
                 self.topic, self.subscription, seek_to=self.place, member=self.member or None
             )
-            effect = SeekEffect(Count(found.skipped_messages), found.repeated_messages)
+            counts = found.skipped_messages, found.repeated_messages
+            effect = SeekEffect(*(Count(one, up_to(found, one).strip()) for one in counts))
         except MagnetarError as error:
             if no_discard or is_unreachable(error):
                 raise
@@ -97,7 +101,7 @@ class Seek:
                 sentences.append(f"the topic stores no messages; {_RETENTION}")
             elif stored == after:
                 sentences.append("these are all messages that the topic still stores")
-                if effect.repeated == 0:
+                if effect.repeated == Count(0):
                     sentences.append(_RETENTION)
         return sentences
 
@@ -108,8 +112,9 @@ def _backlog_change(before: int, after: int, effect: SeekEffect, is_consumed: bo
         return f"{backlog}, not counting what its consumers have acknowledged since"
     if before == after:
         return f"its backlog stays at {counted(after, 'message')}"
-    if effect.discarded.messages and effect.repeated:  # the difference is neither number
-        return backlog
+    if effect.discarded.messages and effect.repeated and effect.repeated.messages:
+        return backlog  # the difference is neither number
+    words = "up to " * any(one and one.qualifier for one in effect)
     if after > before:
-        return f"{backlog}, so {after - before} will be delivered again"
-    return f"{backlog}, so it skips {before - after}"
+        return f"{backlog}, so {words}{after - before} will be delivered again"
+    return f"{backlog}, so it skips {words}{before - after}"

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from magnetar.admin.bounds import bound_of, up_to
 from magnetar.cli.admin.arguments import (
     IfNotExists,
     Member,
@@ -20,13 +21,14 @@ from magnetar.cli.admin.arguments import (
 )
 from magnetar.cli.admin.discards import (
     WITH_LATER,
+    Count,
     backlog_of,
     confirm_discard,
     count,
     queue_of,
     report_deletion,
 )
-from magnetar.cli.admin.lag_columns import lag_columns
+from magnetar.cli.admin.lag_columns import bounded, lag_columns
 from magnetar.cli.admin.messages import show
 from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.admin.seeking import Seek
@@ -70,8 +72,9 @@ def _named(topic: str, subscription: str, member: str) -> str:
     return f"member {member} of {of}" if member else of
 
 
-def _backlog(admin: Admin, topic: str, subscription: str, member: str) -> int:
-    return backlog_of(admin.subscriptions.stats(topic, subscription, member=member or None))
+def _backlog(admin: Admin, topic: str, subscription: str, member: str) -> Count:
+    stats = admin.subscriptions.stats(topic, subscription, member=member or None)
+    return Count(backlog_of(stats), bound_of(stats.lag).strip())
 
 
 def _confirm_skipping(
@@ -85,19 +88,20 @@ def _confirm_skipping(
     skip: int | None = None,
     older_than_ms: int | None = None,
 ) -> None:
-    def exactly() -> int:
-        return admin.subscriptions.preview_discard(
+    def previewed() -> Count:
+        found = admin.subscriptions.preview_discard(
             topic, subscription, skip=skip, older_than_ms=older_than_ms, member=member or None
-        ).skipped_messages
+        )
+        return Count(found.skipped_messages, up_to(found, found.skipped_messages).strip())
 
     def at_most() -> int:
-        if skip is None:
-            return _backlog(admin, topic, subscription, member)
         stats = admin.subscriptions.stats(topic, subscription, member=member or None)
+        if skip is None:
+            return backlog_of(stats)
         limit = skip * max(admin.topics.get(topic).partitions, 1)
         return sum(min(one.backlog_messages, limit) for one in stats.members or (stats,))
 
-    confirm_discard(yes, what, subscription, exactly, at_most=at_most)
+    confirm_discard(yes, what, subscription, previewed, at_most=at_most)
 
 
 @app.command()
@@ -179,7 +183,7 @@ def backlogs(
         {
             "topic": row.topic.removeprefix("persistent://"),
             "subscription": row.subscription,
-            "backlog": row.backlog_messages,
+            "backlog": bounded(bound_of(row.lag), row.backlog_messages),
             "unacknowledged": row.unacknowledged_messages,
             "consumers": row.consumers,
             "member": row.member,
@@ -397,7 +401,7 @@ def seek(
         member=member,
         position=position,
         skipped_messages=effect.discarded.exact,
-        repeated_messages=effect.repeated,
+        repeated_messages=effect.repeated and effect.repeated.exact,
     )
 
 

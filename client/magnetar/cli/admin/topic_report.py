@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import typer
 
+from magnetar.admin.bounds import bound, bound_of
 from magnetar.cli.admin.clients import client_columns, print_publishers, producers_by_client
-from magnetar.cli.admin.lag_columns import lag_columns
+from magnetar.cli.admin.lag_columns import bounded, lag_columns
 from magnetar.cli.printing import counted, line, rate, record, size, table, when
 
 if TYPE_CHECKING:
@@ -41,7 +43,7 @@ def report(stats: TopicStats) -> None:
             "out": _traffic(stats.outgoing),
             "kept messages": "unknown" if stats.messages < 0 else stats.messages,
             "storage": _storage(stats),
-            "backlog": sum(one.backlog_messages for one in rows),
+            "backlog": _total(rows),
             "compaction": _compaction(stats),
             "offloading": _offloading(stats),
             "MQTT": _mqtt(stats),
@@ -110,7 +112,7 @@ def _report_partitions(stats: TopicStats) -> None:
                     "partition": number,
                     "owner": one.owner or "-",
                     "messages": one.messages,
-                    "backlog": sum(row.backlog_messages for row in backlog_rows(one)),
+                    "backlog": _total(backlog_rows(one)),
                     "storage": size(one.storage_bytes),
                     "in": rate(one.incoming.messages_per_second, one.incoming.bytes_per_second),
                     "out": rate(one.outgoing.messages_per_second, one.outgoing.bytes_per_second),
@@ -179,7 +181,7 @@ def report_subscription(stats: SubscriptionStats) -> None:
             "skipped tags": ", ".join(
                 f"{one.tag!r} ({one.messages:,})" for one in stats.skipped_tags if one.tag
             ),
-            "backlog": stats.backlog_messages,
+            "backlog": bounded(bound_of(stats.lag), stats.backlog_messages),
             "unacknowledged": stats.unacknowledged_messages,
             "to be redelivered": stats.redelivering_messages,
             "out": _traffic(stats.outgoing),
@@ -349,12 +351,17 @@ def _holder(held: Holder) -> str:
     return f"{held.text}, until {when(held.until_ms)}" if held.until_ms else held.text
 
 
+def _total(rows: Sequence[BacklogRow]) -> int | str:
+    words = bound(upper=any(one.lag and one.lag.is_upper_bound for one in rows))
+    return bounded(words, sum(one.backlog_messages for one in rows))
+
+
 def _backlog_row(row: BacklogRow) -> dict[str, object]:
     known = {"name": row.name, "type": row.type, "consumers": row.consumers}
     if row.subscription is not None:
         return _subscription(row.subscription) | known | lag_columns(row.lag)
     unknown = dict.fromkeys(("unacknowledged", "out", "blocked"), "")
-    return {**known, "backlog": row.backlog_messages, **unknown, **lag_columns(row.lag)}
+    return {**known, "backlog": _total([row]), **unknown, **lag_columns(row.lag)}
 
 
 def _subscription(one: SubscriptionStats) -> dict[str, object]:
@@ -362,7 +369,7 @@ def _subscription(one: SubscriptionStats) -> dict[str, object]:
         "name": one.name,
         "type": one.type,
         "consumers": len(one.consumers),
-        "backlog": one.backlog_messages,
+        "backlog": bounded(bound_of(one.lag), one.backlog_messages),
         "unacknowledged": one.unacknowledged_messages,
         "out": rate(one.outgoing.messages_per_second, one.outgoing.bytes_per_second),
         "blocked": "yes" if one.blocked else "no",

@@ -2,25 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-from contextlib import AsyncExitStack
 from dataclasses import replace
 from itertools import count
 
 import aiohttp
 import pytest
-from typer.testing import CliRunner
 
-from broker.features.groups.api import SubscribedTopic
-from broker.features.groups.consumer_protocol import write_assignment
 from broker.features.groups.coordinator import topic_of
-from broker.protocols.kafka.errors import Code
-from broker.protocols.kafka.messages import commits, groups
+from broker.protocols.kafka.messages import groups
 from broker.protocols.rpc.administration.group_inspection_calls import RemoteGroups
 from magnetar.admin.acl_values import Acl
 from magnetar.admin.pages import PageRequest
-from magnetar.cli.app import app
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
@@ -30,115 +23,18 @@ from magnetar.errors import (
     Unauthorized,
 )
 from tests.broker.access.conftest import made
-from tests.broker.access.guarded import KEY, access, bearer, client, get, prepare
-from tests.broker.protocols.kafka.conftest import KAFKA, quick_mirror
-from tests.broker.protocols.kafka.secured import SALES, logged_in
+from tests.broker.access.guarded import bearer, client, get
+from tests.broker.protocols.kafka.conftest import quick_mirror
+from tests.broker.protocols.kafka.secured import SALES
 from tests.broker.protocols.kafka.sharing import EARLIEST, configure, starts
+from tests.broker.service.administration.shop import shop
 from tests.sim.kafka.share_member import ShareMember
 from tests.sim.kafka.wire import TIME_MS, batch
 from tests.support.waiting import eventually
 
-__all__ = ["made", "quick_mirror"]
+__all__ = ["made", "quick_mirror", "shop"]
 
 extended = pytest.mark.extended
-RETRIABLE = (Code.NOT_COORDINATOR, Code.NOT_LEADER_OR_FOLLOWER)
-
-
-class Shop:
-    """A tenant with the topic `t`, whose two partitions have 10 and 4 messages."""
-
-    def __init__(self, nodes, raws, admin) -> None:
-        self.nodes, self.raws, self.admin, self.groups = nodes, raws, admin, admin.groups
-
-    async def at_owner(self, call):
-        for raw in self.raws:
-            if (result := await call(raw)).error not in RETRIABLE:
-                assert not result.error, result
-                self.raw = raw
-                return result
-        raise AssertionError(result)
-
-    async def fill(self, topic: str = "t") -> None:
-        await self.admin.topics.create(f"{SALES}/{topic}", 2)
-        for index, size in enumerate((10, 4)):
-            content = batch(*((TIME_MS + at, None, b"x", ()) for at in range(size)))
-            await self.at_owner(lambda raw, at=index, x=content: raw.produce(topic, x, at))
-
-    async def commit(self, group: str, *offsets: int, topic: str = "t", member=()) -> None:
-        wanted = [commits.CommitPartition(*one) for one in enumerate(offsets)]
-        request = commits.OffsetCommitRequest(
-            group, *member, topics=[commits.CommitTopic(topic, wanted)]
-        )
-
-        async def call(raw):
-            return (await raw.call(request)).topics[0].partitions[0]
-
-        await self.at_owner(call)
-
-    async def offsets(self, group: str) -> list[int]:
-        request = commits.OffsetFetchRequest(group, [commits.WantedOffsets("t", [0, 1])])
-        found = await self.at_owner(lambda raw: raw.call(request, 7))
-        return [one.offset for one in found.topics[0].partitions]
-
-    async def join(self, group: str, *indexes: int) -> tuple[int, str]:
-        """Form a group of one that subscribes to `t` and `u`, and has partitions of `t`."""
-        protocols = [groups.GroupProtocol("range", b"\0\0\0\0\0\2\0\1t\0\1u")]
-        join = groups.JoinGroupRequest(group, 60_000, 60_000, "", None, "consumer", protocols)
-        joined = await self.at_owner(lambda raw: raw.call(join, 3))
-        own = write_assignment([(b"t", at) for at in indexes], {b"t": SubscribedTopic("t", 2)})
-        member = joined.generation, joined.member_id
-        assignments = [groups.Assignment(joined.member_id, own)]
-        assert not (
-            await self.raw.call(groups.SyncGroupRequest(group, *member, assignments=assignments))
-        ).error
-        return member
-
-    async def keep_rebalancing(self, group: str) -> None:
-        """Join and leave five times. Events within one millisecond would count as one."""
-        for _ in range(5):
-            _, member_id = await self.join(group)
-            await asyncio.sleep(0.005)
-            await self.raw.call(groups.LeaveGroupRequest(group, member_id), 1)
-            await asyncio.sleep(0.005)
-
-    async def preview(self, to: str, value: int | None = None, group: str = "g", **where):
-        return await self.groups.preview_reset(group, to, value, namespace=SALES, **where)
-
-    async def rows(self) -> list[tuple]:
-        found = await self.groups.list()
-        return [(x.name, x.type, x.state, x.members, x.topics, x.lag) for x in found.groups]
-
-    def loaded(self) -> list[str]:
-        return [one.name for node in self.nodes for one in node.broker.registry.all()]
-
-    async def unload(self) -> None:
-        async with client(self.nodes[0], "root") as root:
-            for name in sorted(self.loaded()):
-                await root.admin.topics.unload(name)
-
-    async def command(self, *words: str) -> str:
-        done = await asyncio.to_thread(
-            CliRunner().invoke,
-            app,
-            ["admin", "groups", *words, f"--url=magnetar://{self.nodes[1].address}"],
-            None,
-            {"MAGNETAR_TOKEN": KEY.sign({"sub": "boss"})},
-            catch_exceptions=False,
-        )
-        assert done.exit_code == 0, done.output
-        return " ".join(done.stdout.split())
-
-
-@pytest.fixture
-async def shop(made):
-    async with AsyncExitStack() as stack:
-        enter = stack.enter_async_context
-        nodes = [await enter(made.broker(name, access=access(), **KAFKA)) for name in ("b1", "b2")]
-        await prepare(nodes[0])
-        raws = [await enter(logged_in(node, "boss")) for node in nodes]
-        found = Shop(nodes, raws, (await enter(client(nodes[0], "boss"))).admin)
-        await found.fill()
-        yield found
 
 
 def moves(preview) -> list[tuple]:
@@ -198,16 +94,20 @@ async def test_a_reset_of_many_partitions_is_one_record(shop, monkeypatch):
 async def test_members_are_consumers_before_their_first_commit(shop):
     _, member_id = await shop.join("g", 1)
 
+    async def is_counted():
+        return (await shop.groups.get("g", namespace=SALES)).lag
+
+    await eventually(is_counted)
     [stats] = (await shop.admin.topics.stats(f"{SALES}/t")).groups
     group = await shop.groups.get("g", namespace=SALES)
 
-    assert (stats.state, stats.backlog_messages) == ("stable", 0)
+    assert (stats.state, stats.backlog_messages) == ("stable", 4)
     assert [(x.name, x.address, x.partitions) for x in stats.members] == [
         (member_id, "127.0.0.1", (1,))
     ]
     assert [(x.offset, x.end_offset, x.lag, x.member_ids) for x in group.partitions] == [
         (None, 10, None, ()),
-        (None, 4, None, (member_id,)),
+        (None, 4, 4, (member_id,)),
     ]
     assert (group.members[0].user, group.missing_topics) == ("boss", ("u",))
     assert [one.cause for one in group.rebalances] == ["joined"]

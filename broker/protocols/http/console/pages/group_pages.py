@@ -30,7 +30,14 @@ from broker.service.administration.groups.values import OFFSET, SHIFT, TIME, Res
 from broker.service.doctor import group_rules
 from broker.service.doctor.findings import counted
 from magnetar.abridge import quoted
-from magnetar.admin.group_values import GroupDetails, GroupSummary, OffsetChange, OffsetReset
+from magnetar.admin.bounds import bound_of_partitions, up_to
+from magnetar.admin.group_values import (
+    GroupDetails,
+    GroupPartition,
+    GroupSummary,
+    OffsetChange,
+    OffsetReset,
+)
 from magnetar.admin.inspection_values import Finding, Subject
 from magnetar.admin.pages import PageInfo, PageRequest
 from magnetar.errors import InvalidArgument, MagnetarError, ResourceInUse, TopicNotFound
@@ -71,10 +78,13 @@ async def _findings(call: Call, group: GroupDetails) -> list[Finding]:
 
 async def _group(call: Call) -> Values:
     group, query = await _details(call), call.query
-    lags = {(one.topic, one.partition): one.lag or 0 for one in group.partitions}
+    read: dict[str, list[GroupPartition]] = {one.member_id: [] for one in group.members}
+    for partition in group.partitions:
+        for member_id in partition.member_ids:
+            read[member_id].append(partition)
     members = [
-        (member, sum(lags.get((x.topic, at), 0) for x in member.assignment for at in x.partitions))
-        for member in group.members
+        (member, sum(one.lag or 0 for one in own), bound_of_partitions(own))
+        for member, own in zip(group.members, read.values(), strict=True)
     ]
     topics = sorted({partition.topic for partition in group.partitions})
     search = call.administration.search
@@ -162,14 +172,19 @@ async def _reset(call: Call) -> Done:
         changes = tuple(map(_change, json.loads(call.text("changes"))))
     except ValueError, TypeError, RecursionError:
         raise InvalidArgument("the form has no valid preview; preview the reset again") from None
-    preview = OffsetReset(call.namespace, _name(call), changes)
+    preview = OffsetReset(call.namespace, _name(call), changes, bool(call.text("is_upper_bound")))
     await call.administration.groups.reset(preview)
+    skipped, repeated = preview.skipped_messages, preview.repeated_messages
     return Done(
         url("group", namespace=call.namespace, name=preview.group),
         f"Reset {counted(len(changes), 'partition')}. The group skips"
-        f" {counted(preview.skipped_messages, 'message')}, and gets"
-        f" {preview.repeated_messages:,} again.",
+        f" {up_to(preview, skipped)}{counted(skipped, 'message')}, and gets"
+        f" {up_to(preview, repeated)}{repeated:,} again.",
     )
+
+
+def _lag(group: GroupDetails) -> str:
+    return bound_of_partitions(group.partitions) + counted(group.lag, "message")
 
 
 async def _ask_to_delete(call: Call) -> Question:
@@ -177,8 +192,8 @@ async def _ask_to_delete(call: Call) -> Question:
     offsets = counted(sum(one.offset is not None for one in group.partitions), "partition")
     return Question(
         f"Delete the group {group.name}?",
-        f"This deletes its offsets in {offsets}, and gives up its lag of"
-        f" {counted(group.lag, 'message')}. It cannot be undone.",
+        f"This deletes its offsets in {offsets}, and gives up its lag of {_lag(group)}. It"
+        " cannot be undone.",
         "Delete group",
     )
 
@@ -186,7 +201,7 @@ async def _ask_to_delete(call: Call) -> Question:
 async def _delete(call: Call) -> Done:
     lost = ""
     with suppress(MagnetarError):
-        lost = f" This gave up its lag of {counted((await _details(call)).lag, 'message')}."
+        lost = f" This gave up its lag of {_lag(await _details(call))}."
     await call.administration.groups.delete(call.namespace, _name(call))
     return Done(url("groups"), f"Deleted the group {_name(call)}.{lost}")
 

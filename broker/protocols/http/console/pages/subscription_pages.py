@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from broker.api.internal_topics import QUEUE_SUBSCRIPTION
@@ -27,7 +28,8 @@ from broker.protocols.http.console.pages.topic_pages import consumer_listing
 from broker.service.administration import operations as ops
 from broker.service.administration.subscriptions.backlogs import COLUMNS
 from broker.service.doctor.findings import Code, counted
-from magnetar.admin.backlog_values import SubscriptionBacklog
+from magnetar.admin.backlog_values import DiscardPreview, SubscriptionBacklog
+from magnetar.admin.bounds import bound_of, up_to
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.pages import PageInfo, PageRequest
 from magnetar.admin.topic_values import SubscriptionStats, Where
@@ -115,6 +117,22 @@ def _backlog(stats: SubscriptionStats) -> int:
     return sum(one.backlog_messages for one in stats.members or (stats,))
 
 
+def _counted_backlog(stats: SubscriptionStats) -> str:
+    return bound_of(stats.lag) + counted(_backlog(stats), "message")
+
+
+def _counted_in(preview: DiscardPreview, messages: int) -> str:
+    return up_to(preview, messages) + counted(messages, "message")
+
+
+async def _discard(call: Call, discard: Callable[[], Awaitable[int]]) -> str:
+    """Discard messages, and say how many of them consumers lose."""
+    words = ""
+    with suppress(MagnetarError):
+        words = bound_of((await _stats(call)).lag)
+    return words + counted(await discard(), "message")
+
+
 async def _effect_of_reset(call: Call, where: Where) -> str:
     """A reset can both discard old messages and repeat newer ones, so it has two numbers."""
     try:
@@ -129,14 +147,14 @@ async def _effect_of_reset(call: Call, where: Where) -> str:
         )
     is_in_vain = not (found.skipped_messages or found.repeated_messages or _is_end(call, where))
     return (
-        f"{counted(found.skipped_messages, 'message')} will never be delivered, and consumers get"
-        f" {counted(found.repeated_messages, 'message')} again."
+        f"{_counted_in(found, found.skipped_messages).capitalize()} will never be delivered, and"
+        f" consumers get {_counted_in(found, found.repeated_messages)} again."
     ) + f" {NOTHING_TO_REPLAY}" * is_in_vain
 
 
 async def _ask_to_reset(call: Call) -> Question:
     where, stats = _position(call), await _stats(call)
-    backlog = counted(_backlog(stats), "message")
+    backlog = _counted_backlog(stats)
     later = f" {LATER_MESSAGES}" * _is_end(call, where)
     return Question(
         f"Reset {stats.name} to {_named(where)}?",
@@ -156,7 +174,8 @@ async def _reset(call: Call) -> Done:
 
 
 async def _ask_to_skip(call: Call) -> Question:
-    wanted, name = call.number("messages"), (await _stats(call)).name
+    wanted, stats = call.number("messages"), await _stats(call)
+    name = stats.name
     topic = await call.administration.topics.stats(call.topic)
     skipped = sum(
         min(wanted, one.backlog_messages)
@@ -166,26 +185,26 @@ async def _ask_to_skip(call: Call) -> Question:
         if each.name == name
     )
     in_each = " in each partition" * bool(topic.partitions)
+    lost = (bound_of(stats.lag) + counted(skipped, "message")).capitalize()
     return Question(
         f"Skip the next {counted(wanted, 'message')} of {name}{in_each}?",
-        f"{counted(skipped, 'message')} will never be delivered to this subscription. The skip"
-        " begins where the subscription is when you confirm, and can include newer messages.",
+        f"{lost} will never be delivered to this subscription. The skip begins where the"
+        " subscription is when you confirm, and can include newer messages.",
         "Skip",
     )
 
 
 async def _skip(call: Call) -> Done:
-    skipped = await call.administration.subscriptions.skip(
-        call.topic, call.resource.subscription, call.number("messages")
-    )
-    return Done(_page(call), f"Skipped {counted(skipped, 'message')}.")
+    skip, name = call.administration.subscriptions.skip, call.resource.subscription
+    lost = await _discard(call, partial(skip, call.topic, name, call.number("messages")))
+    return Done(_page(call), f"Skipped {lost}.")
 
 
 async def _ask_to_clear(call: Call) -> Question:
     name, lost = call.resource.subscription, "The whole backlog"
     with suppress(MagnetarError):  # clearing may cure a damaged topic
         found = await call.administration.subscriptions.preview_discard(call.topic, name)
-        lost = counted(found.skipped_messages, "message")
+        lost = _counted_in(found, found.skipped_messages).capitalize()
     return Question(
         f"Clear the backlog of {name}?",
         f"{lost} will never be delivered to this subscription. {LATER_MESSAGES}",
@@ -195,8 +214,8 @@ async def _ask_to_clear(call: Call) -> Question:
 
 async def _clear(call: Call) -> Done:
     name = call.resource.subscription
-    cleared = await call.administration.subscriptions.clear_backlog(call.topic, name)
-    lost = counted(cleared, "message")
+    clear = call.administration.subscriptions.clear_backlog
+    lost = await _discard(call, partial(clear, call.topic, name))
     return Done(_page(call), f"Cleared the backlog of {name}. This discarded {lost}.")
 
 
@@ -214,7 +233,7 @@ async def _ask_to_delete(call: Call) -> Question:
     consumers = counted(len({one.name for one in stats.consumers}), "consumer")
     return Question(
         f"Delete the subscription {stats.name}{await _with_queue(call)}?",
-        f"This gives up its backlog of {counted(_backlog(stats), 'message')}, and"
+        f"This gives up its backlog of {_counted_backlog(stats)}, and"
         f" disconnects {consumers}. It cannot be undone.",
         "Delete subscription",
     )
@@ -223,7 +242,7 @@ async def _ask_to_delete(call: Call) -> Question:
 async def _delete(call: Call) -> Done:
     name, lost, queue = call.resource.subscription, "", await _with_queue(call)
     with suppress(MagnetarError):
-        lost = f" This discarded {counted(_backlog(await _stats(call)), 'message')}."
+        lost = f" This discarded {_counted_backlog(await _stats(call))}."
     await call.administration.subscriptions.delete(call.topic, name, force=True)
     return Done(url("topic", topic=call.topic), f"Deleted the subscription {name}{queue}.{lost}")
 
