@@ -48,6 +48,7 @@ async def test_entries_wait_only_while_a_request_is_in_flight_and_their_group_is
     made, monkeypatch
 ) -> None:
     monkeypatch.setattr("ledger.outbox.OVERDUE_S", 3_600)
+    monkeypatch.setattr("ledger.outbox.ROUND_TRIP_PER_REQUEST_S", 3_600)
     log, _ = await made.open_log()
     await append(log, b"first")
     made.bookies["k1"].held = made.bookies["k2"].held = True
