@@ -177,3 +177,19 @@ async def test_a_peer_is_waiting_until_it_has_stored_the_message():
         await east.reconnect(west)
         await eventually(lambda: peers(east, sent), [("west", "confirmed")])
         assert await peers(west, (await west.messages())[-1].message_id) == [("east", "origin")]
+
+
+async def test_a_position_from_another_site_is_not_called_acknowledged():
+    async with clusters("east", "west") as (east, west):
+        producer = await east.client.create_producer(TOPIC)
+        await east.client.admin.policies.set({"replicate_subscriptions": True}, topic=TOPIC)
+        await east.client.admin.subscriptions.create(TOPIC, "s")
+        await producer.send(b"a")
+        await east.drained()
+        await east.client.admin.subscriptions.skip(TOPIC, "s", 1)
+        copy = (await west.messages())[-1].message_id
+
+        async def state():
+            return (await states(west.client, TOPIC, copy)).get("s", ("",))[0]
+
+        await eventually(state, "unknown")
