@@ -188,7 +188,11 @@ class Groups(TopicFeature):
             position = self.positions.get(name)
             total += messages
             unattended += messages * (position is None or position.time_ms < attended_ms)
-        return KindBacklog(GROUP.code, total, unattended) if backlogs else None
+        if not backlogs:
+            return None
+        holds = self._topic.holds
+        is_upper_bound = total > 0 and any(map(holds.is_upper_bound, holds.of_kind(GROUP)))
+        return KindBacklog(GROUP.code, total, unattended, is_upper_bound)
 
     @property
     def in_use(self) -> bool:

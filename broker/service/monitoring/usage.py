@@ -52,6 +52,7 @@ class TopicUsage(NamedTuple):
     """The sum over all Kafka groups and MQTT sessions."""
     store_only_bytes: int = 0
     """The part of `storage_bytes` that the bookies no longer have."""
+    is_backlog_upper_bound: bool = False
     replication: tuple[ReplicationStats, ...] = ()
     queue: QueueUsage | None = None
     """The figures of a loaded queue. An unloaded topic has them if it may be a queue, and the
@@ -86,6 +87,7 @@ def usage_of_loaded(
         outgoing_per_second=sum(one.rates(now_s, WINDOW_S)[0] for one in traffic),
         replication=topic.replication.peers() if topic.policies.replication_clusters else (),
         queue=_loaded_queue(topic, owner, now_s) if with_queue else None,
+        is_backlog_upper_bound=any(one.is_upper_bound for one in (own, *of_features)),
     )
 
 
@@ -143,6 +145,8 @@ def usage_of_listed(topic: InventoryTopic) -> TopicUsage:
         subscriptions=state.subscriptions,
         feature_backlog_messages=sum(state.feature_backlogs.values()),
         queue=_unloaded_queue(state),
+        is_backlog_upper_bound=any(one.is_upper_bound for one in state.backlogs)
+        or any(one.is_upper_bound for one in state.holds),
     )
 
 
@@ -184,4 +188,5 @@ def _sum(one: TopicUsage, other: TopicUsage) -> TopicUsage:
         feature_backlog_messages=one.feature_backlog_messages + other.feature_backlog_messages,
         store_only_bytes=one.store_only_bytes + other.store_only_bytes,
         replication=one.replication + other.replication,
+        is_backlog_upper_bound=one.is_backlog_upper_bound or other.is_backlog_upper_bound,
     )

@@ -69,3 +69,4 @@ class KindBacklog(NamedTuple):
     messages: int
     unattended_messages: int
     """The part that nobody is consuming."""
+    is_upper_bound: bool = False

@@ -169,12 +169,13 @@ class Holds:
 
     def backlogs(self) -> list[KindBacklog]:
         """Return the backlog of the subscriptions, and then those of the features' consumers."""
-        messages = unattended = 0
+        messages, unattended, is_upper_bound = 0, 0, False
         for one in self._subscriptions.values():
             messages += (backlog := one.backlog_messages)
+            is_upper_bound = is_upper_bound or (backlog > 0 and one.is_backlog_upper_bound)
             if not one.consumers and one.name != REDRIVE:
                 unattended += backlog
-        total = KindBacklog(SUBSCRIPTION.code, messages, unattended)
+        total = KindBacklog(SUBSCRIPTION.code, messages, unattended, is_upper_bound)
         return [total, *filter(None, (one.backlog() for one in self._features))]
 
     def preventing_deletion(self) -> list[Hold]:

@@ -7812,6 +7812,7 @@ class TopicUsage(_message.Message):
     FEATURE_BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
     REPLICATION_FIELD_NUMBER: _builtins.int
     QUEUE_FIELD_NUMBER: _builtins.int
+    IS_BACKLOG_UPPER_BOUND_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     partitions: _builtins.int
     loaded: _builtins.bool
@@ -7826,6 +7827,7 @@ class TopicUsage(_message.Message):
     outgoing_per_second: _builtins.float
     store_only_bytes: _builtins.int
     feature_backlog_messages: _builtins.int
+    is_backlog_upper_bound: _builtins.bool
     @_builtins.property
     def replication(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicationStats]: ...
     @_builtins.property
@@ -7849,10 +7851,11 @@ class TopicUsage(_message.Message):
         feature_backlog_messages: _builtins.int = ...,
         replication: _abc.Iterable[Global___ReplicationStats] | None = ...,
         queue: Global___QueueUsage | None = ...,
+        is_backlog_upper_bound: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["queue", b"queue"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "consumers", b"consumers", "dead_letters", b"dead_letters", "feature_backlog_messages", b"feature_backlog_messages", "incoming_per_second", b"incoming_per_second", "known", b"known", "loaded", b"loaded", "name", b"name", "outgoing_per_second", b"outgoing_per_second", "partitions", b"partitions", "queue", b"queue", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "storage_bytes", b"storage_bytes", "store_only_bytes", b"store_only_bytes", "subscriptions", b"subscriptions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "consumers", b"consumers", "dead_letters", b"dead_letters", "feature_backlog_messages", b"feature_backlog_messages", "incoming_per_second", b"incoming_per_second", "is_backlog_upper_bound", b"is_backlog_upper_bound", "known", b"known", "loaded", b"loaded", "name", b"name", "outgoing_per_second", b"outgoing_per_second", "partitions", b"partitions", "queue", b"queue", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "storage_bytes", b"storage_bytes", "store_only_bytes", b"store_only_bytes", "subscriptions", b"subscriptions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

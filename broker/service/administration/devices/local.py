@@ -92,6 +92,7 @@ class LocalDevices:
             Resource.named(tenant=tenant, namespace=namespace, topic=topic),
         )
         unloaded = await broker.stored_states.unloaded()
+        is_listed = broker.inventory.complete
         busy = await loading_or_closing(broker.registry, Mqtt, _allows_devices)
         unloaded = [
             one
@@ -103,7 +104,7 @@ class LocalDevices:
         for view in await self._loaded(scope):
             by_topic[view.topic] = await _summarize(view)
         rows = [x for one in by_topic.values() for x in one.devices if state in ("", x.state)]
-        problem = stored.problem if broker.inventory.complete else STILL_LISTING
+        problem = stored.problem if is_listed else STILL_LISTING
         if [name for name in busy if await self._is_listed(name, scope)]:
             problem = STILL_LOADING
         await yield_to_loop()

@@ -111,6 +111,7 @@ class LocalGroups:
     async def coordinated(self, prefix: str) -> CoordinatedGroups:
         broker, found = self._broker, list[CoordinatorGroups]()
         unloaded = await broker.stored_states.unloaded()
+        is_listed = broker.inventory.complete
         busy = await loading_or_closing(
             broker.registry, Groups, lambda x: _is_coordinator(x, prefix)
         )
@@ -139,7 +140,7 @@ class LocalGroups:
         problem = STILL_LOADING if busy else stored.problem
         return CoordinatedGroups(
             [one for one in found if one.groups],
-            problem if broker.inventory.complete else STILL_LISTING,
+            problem if is_listed else STILL_LISTING,
         )
 
     async def _add_share_groups(

@@ -65,6 +65,7 @@ class LocalQueues:
         """Return the figures below `prefix`. The caller must hide what its client may not see."""
         broker, rows = self._broker, []
         await broker.inventory.settle()
+        is_listed = broker.inventory.complete
         starts = f"persistent://{prefix}", f"non-persistent://{prefix}"
         for number, listed in enumerate(broker.inventory.topics(), 1):
             is_wanted = listed.name.startswith(starts)
@@ -77,7 +78,7 @@ class LocalQueues:
                 rows.append(_figures_of(topic, queue))
             if number % TOPICS_PER_TURN == 0:
                 await yield_to_loop()
-        return FiguresReport(rows, broker.inventory.complete)
+        return FiguresReport(rows, is_listed)
 
     async def unroutable(self, namespace: str) -> list[UnroutableMessages]:
         """Return the counts in a namespace, or in all, of the exchanges that the caller may bind.

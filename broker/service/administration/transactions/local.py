@@ -132,6 +132,7 @@ class LocalTransactions:
         broker = self._broker
         places = _Places(broker.access)
         unloaded = await broker.stored_states.unloaded()
+        is_listed = broker.inventory.complete
         busy = await loading_or_closing(broker.registry, Transactions, _is_coordinator)
         coordinators = filter(_may_coordinate, unloaded)
         stored = await broker.stored_states.summaries(coordinators, records.FORMAT, _unfinished_in)
@@ -142,7 +143,7 @@ class LocalTransactions:
                 by_topic[topic.name] = [*feature.store.unfinished.values()]
         rows = await _rows_of(chain.from_iterable(by_topic.values()), wanted, places)
 
-        problem = "" if broker.inventory.complete else STILL_LISTING
+        problem = "" if is_listed else STILL_LISTING
         if await places.visible(busy):
             problem = STILL_LOADING
         if await places.visible(stored.unread):

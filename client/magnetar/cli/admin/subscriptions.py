@@ -183,7 +183,9 @@ def backlogs(
         {
             "topic": row.topic.removeprefix("persistent://"),
             "subscription": row.subscription,
-            "backlog": bounded(bound_of(row.lag), row.backlog_messages),
+            "backlog": bounded(
+                bound_of(row.lag, lower=bool(found.page.unanswered)), row.backlog_messages
+            ),
             "unacknowledged": row.unacknowledged_messages,
             "consumers": row.consumers,
             "member": row.member,

@@ -36,6 +36,7 @@ class Group(NamedTuple):
     storage_bytes: int = 0
     has_all_topics: bool = True
     has_all_figures: bool = True
+    is_backlog_upper_bound: bool = False
 
 
 async def _groups(
@@ -55,6 +56,7 @@ async def _groups(
                 one.storage_bytes + topic.storage_bytes,
                 is_whole,
                 one.has_all_figures and topic.known,
+                one.is_backlog_upper_bound or topic.is_backlog_upper_bound,
             )
     columns = {
         "name": lambda one: one.name,

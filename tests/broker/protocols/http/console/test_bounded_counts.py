@@ -35,6 +35,8 @@ async def test_the_counts_of_a_subscription_with_a_filter_are_upper_bounds(
     await user.press("Reset", "//dialog")
     await user.sees("consumers get up to 20 messages again", '//*[@role="status"]')
     await user.sees("up to 20", '//*[@id="summary"]')
+    await user.browser.open(world.consoles[0] + url("topics"))
+    await user.sees("up to 40", "//td")  # with the subscription `billing`
     for page, query in (("subscriptions", {}), ("topic", {"topic": topic})):
         await user.browser.open(world.consoles[0] + url(page, **query))
         await user.sees("up to 20", "//td")
