@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from magnetar.admin.backlog_rows import BacklogRow
     from magnetar.admin.backlog_values import DiscardPreview
     from magnetar.admin.group_values import GroupPartition, GroupSummary, OffsetReset
     from magnetar.admin.topic_values import Lag
@@ -18,6 +19,10 @@ def bound(*, lower: bool = False, upper: bool = False) -> str:
 
 def bound_of(lag: Lag | None, *, lower: bool = False) -> str:
     return bound(lower=lower, upper=lag is not None and lag.is_upper_bound)
+
+
+def bound_of_rows(rows: Sequence[BacklogRow]) -> str:
+    return bound(upper=any(one.lag and one.lag.is_upper_bound for one in rows))
 
 
 def up_to(preview: DiscardPreview | OffsetReset, messages: int) -> str:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from magnetar.admin.bounds import bound, bound_of
+from magnetar.admin.bounds import bound_of, bound_of_rows
 from magnetar.cli.admin.clients import client_columns, print_publishers, producers_by_client
 from magnetar.cli.admin.lag_columns import bounded, lag_columns
 from magnetar.cli.printing import counted, line, rate, record, size, table, when
@@ -352,8 +352,7 @@ def _holder(held: Holder) -> str:
 
 
 def _total(rows: Sequence[BacklogRow]) -> int | str:
-    words = bound(upper=any(one.lag and one.lag.is_upper_bound for one in rows))
-    return bounded(words, sum(one.backlog_messages for one in rows))
+    return bounded(bound_of_rows(rows), sum(one.backlog_messages for one in rows))
 
 
 def _backlog_row(row: BacklogRow) -> dict[str, object]:

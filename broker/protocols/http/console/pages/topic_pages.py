@@ -137,8 +137,7 @@ async def _topic(call: Call) -> Values:
         "stats": stats,
         **await topic_charts.of_topic(call),
         "queue_consumers": await _queue_consumers(call) if stats.queue else None,
-        "backlog": _backlog_of(stats),
-        "backlog_of": _backlog_of,
+        "backlog_rows": backlog_rows,
         "can_offload": call.broker.parts.offloading is not None
         and TopicName.parse(call.topic).persistent,
         "size": sum(not one.draining for one in stats.partitions),

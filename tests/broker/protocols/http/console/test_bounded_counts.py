@@ -41,6 +41,7 @@ async def test_the_counts_of_a_subscription_with_a_filter_are_upper_bounds(
         await user.browser.open(world.consoles[0] + url(page, **query))
         await user.sees("up to 20", "//td")
 
+    await user.sees("up to 40", "//dd")
     await user.follow("eu")
     await user.press("Clear backlog")
     await user.sees("Up to 20 messages will never be delivered", "//dialog")
