@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from broker.features.groups.api import Commit
-from broker.features.groups.records import GroupPositioned, LagStarted
+from broker.features.groups.records import GroupPassed, GroupPositioned, LagStarted
 from broker.features.queues.records import QueueSet
 from broker.features.queues.ttl_history import TtlHistory
 from broker.service.restoring.coordinators import Coordinators
@@ -44,6 +44,7 @@ RECORDS_PER_WRITE: Final = 256
 
 Entries = Callable[[], AsyncIterator[Sequence[bytes]]]
 Properties = tuple[tuple[str, str], ...]
+_RestorableFeature = GroupPassed | GroupPositioned | LagStarted | TtlHistory
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,7 +106,7 @@ class PartitionCopy:
             if isinstance(record, QueueSet):
                 self.was_queue = record.queue is not None
             elif isinstance(record, FeatureRecord):
-                is_supported &= isinstance(record, GroupPositioned | LagStarted | TtlHistory)
+                is_supported &= isinstance(record, _RestorableFeature)
         if not is_supported:
             raise NotSupported(
                 f"{self._log.name} has MQTT's sessions or retained messages, which cannot be"

@@ -7,6 +7,7 @@ import asyncio
 import aiohttp
 import pytest
 
+from broker.features.groups.feature import group_backlogs
 from broker.features.transactions.participant import Participant
 from magnetar import Client, ConsumerType, InitialPosition, ScheduleOutcome
 from magnetar.errors import (
@@ -112,6 +113,8 @@ async def test_a_running_group_gets_the_backups_offset_and_no_offset_is_given_tw
         await raw.produce("t", batch(b"a", b"b"))
         member = await raw.join_alone("g")
         assert not await raw.commit("g", "t", 1, *member, metadata="mine")
+        partition = await site.loaded("t-partition-0")
+        await eventually(lambda: group_backlogs(partition))
         await back_up(site.client)
         await raw.produce("t", batch(b"lost"))
         assert not await raw.commit("g", "t", 3, *member)
