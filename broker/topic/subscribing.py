@@ -332,11 +332,11 @@ class Subscribing:
         )
 
     async def _write(self, *records: StateRecord) -> None:
-        for record in records[:-1]:
-            self._topic.state.write(
-                record, lambda _error: None
-            )  # a failure also fails the last one
-        await done(partial(self._topic.state.write, records[-1]))
+        state = self._topic.state
+        *earlier, last = filter(state.is_readable_by_all, records)
+        for record in earlier:
+            state.write(record, lambda _error: None)  # a failure also fails the last one
+        await done(partial(state.write, last))
 
     # --- deletion
 

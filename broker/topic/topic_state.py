@@ -307,7 +307,7 @@ class TopicState:
         During a rolling upgrade, a record is not written if older brokers cannot read it. The older
         brokers must still be able to load the topic.
         """
-        if not self._is_readable_by_all(record):
+        if not self.is_readable_by_all(record):
             asyncio.get_running_loop().call_soon(on_done, None)
             return
 
@@ -320,7 +320,8 @@ class TopicState:
         self._log.managed.state.append(self._records.encode(record), written)
         self.snapshots.check()
 
-    def _is_readable_by_all(self, record: StateRecord) -> bool:
+    def is_readable_by_all(self, record: StateRecord) -> bool:
+        """Return whether `write` stores a record. If not, it confirms that one at once."""
         if type(record) is MessagesPassed:  # a history that is stored must stay up to date
             self._stores_passed = self._stores_passed or self.level() >= PASSED_MESSAGES
             return self._stores_passed
@@ -447,7 +448,7 @@ class TopicState:
     def _encoded_snapshot(self) -> list[bytes]:
         return [
             self._records.encode(record)
-            for record in filter(self._is_readable_by_all, self.snapshot())
+            for record in filter(self.is_readable_by_all, self.snapshot())
         ]
 
     async def compact(self) -> None:

@@ -26,6 +26,7 @@ from magnetar.errors import (
     ProducerFenced,
     SubscriptionNotFound,
 )
+from metadata.levels import LEVEL
 from metadata.topics import LedgerInfo, TopicRecord
 from tenants.policies import TopicPolicies
 from tests.broker.world import TOPIC, Publisher, Subscriber, position_of, settle, world
@@ -78,6 +79,25 @@ async def test_an_opening_given_up_does_not_end_its_producer_for_good() -> None:
         assert isinstance(late.ended[0], ConnectionFailed)
         await Publisher.open(node, "p")
         assert isinstance(again.ended[0], ProducerFenced)
+
+
+@pytest.mark.parametrize("level", [LEVEL, LEVEL + 1], ids=["upgraded", "upgrading"])
+async def test_a_subscription_is_confirmed_only_when_it_is_stored(level, monkeypatch) -> None:
+    monkeypatch.setattr("broker.topic.topic_state.PASSED_MESSAGES", level)
+    async with world() as made:
+        node = await made.broker()
+        state, held = (await node.topic()).log.managed.state, []
+        with monkeypatch.context() as patch:
+            patch.setattr(type(state), "append", lambda _, *arguments: held.append(arguments))
+            opening = asyncio.create_task(Subscriber.open(node))
+            await eventually(lambda: held)
+            await settle()
+            was_confirmed = opening.done()
+        for arguments in held:
+            state.append(*arguments)
+        await opening
+
+        assert not was_confirmed
 
 
 async def test_a_deletion_nobody_waits_for_any_more_is_done_all_the_same() -> None:
