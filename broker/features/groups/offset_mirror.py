@@ -140,12 +140,18 @@ class OffsetMirror:
 
     async def _announce(self, topic: TopicName, coordinator: Coordinator) -> None:
         """Tell partitions about the members that read them without a commit."""
+        partitions = {
+            one: await self._assigned_partition(topic, one)
+            async for one in in_turns(coordinator.assignments.all())
+        }
         lacking: dict[Assignment, Commit] = {}
-        async for one in in_turns(coordinator.assignments.all()):
-            if (deletion := await self._without_commit(topic, coordinator, one)) is None:
-                coordinator.assignments.settle(one)
+        # No await until `store_assigned`: a commit in between would be deleted with the assignment.
+        for one, (local, times_ms) in partitions.items():
+            commit = coordinator.commits(one.group).get(local)
+            if times_ms and (commit is None or commit.topic_created_ms not in times_ms):
+                lacking[one] = Commit(local, times_ms[0], NO_OFFSET)
             else:
-                lacking[one] = deletion
+                coordinator.assignments.settle(one)
         if not lacking:
             return
         by_group: dict[str, list[Commit]] = {}
@@ -161,22 +167,18 @@ class OffsetMirror:
         for note in await self._deliver(_by_partition(notes)):
             coordinator.assignments.settle(notes[note])
 
-    async def _without_commit(
-        self, topic: TopicName, coordinator: Coordinator, one: Assignment
-    ) -> Commit | None:
-        """If an assigned partition exists and has no commit, return a commit of NO_OFFSET."""
+    async def _assigned_partition(
+        self, topic: TopicName, one: Assignment
+    ) -> tuple[str, Sequence[int]]:
+        """Return a partition's local name and creation times. A missing one has neither."""
         with suppress(InvalidTopicName, TopicNotFound):
             name = TopicName.parse(_sibling(topic, one.topic).full)
-            if name.partition >= 0 or name.local != one.topic or stores_state(name):
-                return None
-            whole = await self._leaders.describe(name)
-            if one.partition in whole.indexes:
-                local = whole.partition(one.partition).local
-                times_ms = await self._leaders.creation_times(whole, one.partition)
-                commit = coordinator.commits(one.group).get(local)
-                if commit is None or commit.topic_created_ms not in times_ms:
-                    return Commit(local, times_ms[0], NO_OFFSET)
-        return None
+            if name.partition < 0 and name.local == one.topic and not stores_state(name):
+                whole = await self._leaders.describe(name)
+                if one.partition in whole.indexes:
+                    times_ms = await self._leaders.creation_times(whole, one.partition)
+                    return whole.partition(one.partition).local, times_ms
+        return "", ()
 
     async def _copy(self, topic: TopicName, commits: Sequence[GroupCommit]) -> list[GroupCommit]:
         """Return the commits that were copied."""

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
+from broker.features.groups import offset_mirror
 from broker.features.groups.feature import Groups
+from broker.features.groups.offset_mirror import OffsetMirror
 from broker.protocols.kafka.messages import groups
 from magnetar import InitialPosition
 from metadata.levels import LAG_STARTS
@@ -50,6 +54,16 @@ async def leave(shop: Shop, member_id: str) -> None:
 def features(shop: Shop) -> list[Groups]:
     loaded = (topic for node in shop.nodes for topic in node.broker.registry.all())
     return [*filter(None, (topic.features.get(Groups) for topic in loaded))]
+
+
+async def leave_topic(shop: Shop, member_id: str) -> None:
+    """Let the only member subscribe to `u` alone."""
+    protocols = [groups.GroupProtocol("range", b"\0\0\0\0\0\1\0\1u")]
+    join = groups.JoinGroupRequest("g", 60_000, 60_000, member_id, None, "consumer", protocols)
+    joined = await shop.at_owner(lambda raw: raw.call(join, 3))
+    await shop.raw.call(groups.SyncGroupRequest("g", joined.generation, member_id))
+    for feature in features(shop):
+        feature.maintain()
 
 
 async def test_a_partition_without_a_commit_counts_until_the_first_one(shop: Shop) -> None:
@@ -108,14 +122,36 @@ async def test_a_group_without_a_commit_keeps_nothing_and_forgets_a_topic_that_i
     [hold] = (x for x in (await shop.admin.topics.stats(TOPIC)).holds if x.kind == "group")
     assert not hold.keeps_messages
 
-    protocols = [groups.GroupProtocol("range", b"\0\0\0\0\0\1\0\1u")]
-    join = groups.JoinGroupRequest("g", 60_000, 60_000, member_id, None, "consumer", protocols)
-    joined = await shop.at_owner(lambda raw: raw.call(join, 3))
-    await shop.raw.call(groups.SyncGroupRequest("g", joined.generation, member_id))
-    for feature in features(shop):
-        feature.maintain()
+    await leave_topic(shop, member_id)
 
     await until_shown(shop, Shown(0))
+
+
+@extended
+async def test_a_first_commit_during_the_announcement_outlives_the_subscription(
+    shop: Shop, monkeypatch
+) -> None:
+    member, announce = asyncio.Future(), OffsetMirror._announce
+    announced = asyncio.Event()
+
+    async def commit_after_the_first_partition(assignments):
+        for one in assignments:
+            yield one
+            if one.partition == 0:
+                await shop.commit("g", 7, member=await member)
+
+    async def announcing(*arguments):
+        await announce(*arguments)
+        announced.set()
+
+    monkeypatch.setattr(offset_mirror, "in_turns", commit_after_the_first_partition)
+    monkeypatch.setattr(OffsetMirror, "_announce", announcing)
+    member.set_result(await shop.join("g", 0, 1))
+    await eventually(announced.is_set)
+
+    await leave_topic(shop, member.result()[1])
+
+    assert await shop.offsets("g") == [7, -1]
 
 
 @extended
