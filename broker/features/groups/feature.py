@@ -114,7 +114,8 @@ class Groups(TopicFeature):
             record = GroupPositioned(
                 mirrored.group, offset, mirrored.time_ms, mirrored.reset_ms, mirrored.is_translated
             )
-            if known or offset != NO_OFFSET or record.group not in self.lag_starts.offsets:
+            # The deletion of a commit has a `reset_ms`. That of an assignment is not for peers.
+            if known or offset != NO_OFFSET or record.reset_ms:
                 self.translation.committed(record)  # first, so a retry repeats it after a crash
             self.commits.count(known, record)
             self._note_passed(mirrored, known)

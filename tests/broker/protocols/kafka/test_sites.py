@@ -7,7 +7,8 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from broker.features.groups.api import NO_OFFSET, MirroredOffset
+from broker.features.groups.api import NO_OFFSET, MirroredOffset, SubscribedTopic
+from broker.features.groups.consumer_protocol import write_assignment
 from broker.features.groups.coordinator import topic_of
 from broker.features.groups.feature import Groups, group_backlogs
 from broker.protocols.kafka.errors import Code
@@ -482,6 +483,41 @@ async def test_a_group_with_members_survives_its_deletion_at_the_other_site(site
 
     await eventually(west.offset, 2)
     assert await east.offset() == 2
+
+
+async def test_a_member_that_left_without_a_commit_deletes_no_offset_at_the_other_site(
+    sites, monkeypatch
+):
+    east, west = sites
+    await east.produce("abc")
+    protocols = [groups.GroupProtocol("range", b"\0\0\0\0\0\1\0\1t")]
+    join = groups.JoinGroupRequest("g", 60_000, 60_000, "", None, "consumer", protocols)
+    joined = await west.raw.call(join, 3)
+    own = write_assignment([(b"t", 0)], {b"t": SubscribedTopic("t", 1)})
+    member = joined.generation, joined.member_id
+    assignments = [groups.Assignment(joined.member_id, own)]
+    await west.raw.call(groups.SyncGroupRequest("g", *member, assignments=assignments))
+    partition = await west.topic()
+    await eventually(lambda: group_backlogs(partition), {"g": 3})
+    await east.commit(2)
+    await settle(east, west, adopts=False)
+    position = Groups.position
+
+    async def repeated(feature, mirrored):
+        await position(feature, mirrored)  # as if the reply was lost
+        await position(feature, mirrored)
+
+    monkeypatch.setattr(Groups, "position", repeated)
+    protocols = [groups.GroupProtocol("range", b"\0\0\0\0\0\1\0\1u")]
+    join = groups.JoinGroupRequest("g", 60_000, 60_000, member[1], None, "consumer", protocols)
+    joined = await west.raw.call(join, 3)
+    await west.raw.call(groups.SyncGroupRequest("g", joined.generation, member[1]))
+    (await west.topic(topic_of("g"))).features.open(Groups).maintain()
+    await settle(east, west, adopts=False)
+    await west.leave(member)
+    await settle(east, west)
+
+    assert (await east.offset(), await west.offset()) == (2, 2)
 
 
 async def test_a_group_expires_only_when_no_site_has_used_it(sites, monkeypatch):
