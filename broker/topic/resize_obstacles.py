@@ -10,6 +10,7 @@ from broker.api.requests import SubscriptionKind
 from broker.topic.forwarding.forward_queue import is_forwarding
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.retention import holds
+from broker.topic.state.cursor import CHUNK_BITS, Cursor
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.dead_letter import REDRIVE
@@ -125,10 +126,8 @@ async def _risk_of_stopping(subscription: Subscription, log: TopicLog, now_ms: i
     if _has_failed_message(subscription):
         return "has a failed message, which would hold up all keys at a resize"
     oldest_ms = await _append_time_ms(log, cursor.floor)
-    if (
-        cursor.acknowledged_above_floor
-        and await _append_time_ms(log, cursor.highest - 1) - oldest_ms > STUCK_MS
-    ):
+    last = _last_consumed(cursor, log)
+    if last > cursor.floor and await _append_time_ms(log, last) - oldest_ms > STUCK_MS:
         return "has left an old message unacknowledged, and would stop at a resize"
     if now_ms - oldest_ms > STUCK_MS and not subscription.max_deliveries:
         return (
@@ -136,6 +135,15 @@ async def _risk_of_stopping(subscription: Subscription, log: TopicLog, now_ms: i
             " stop it at a resize"
         )
     return ""
+
+
+def _last_consumed(cursor: Cursor, log: TopicLog) -> int:
+    """Return the last acknowledged ordinal above the floor, or -1. Aborted ones do not count."""
+    for chunk, bits in reversed(cursor.chunks()):
+        first = chunk << CHUNK_BITS
+        if consumed := bits & ~log.transactions.aborted.mask(first, bits.bit_length()):
+            return first + consumed.bit_length() - 1
+    return -1
 
 
 def _has_failed_message(subscription: Subscription) -> bool:

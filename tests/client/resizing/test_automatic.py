@@ -481,6 +481,22 @@ async def test_a_stuck_message_prevents_it(cluster, monkeypatch):
     await make(cluster, Size(1, 0), 2)
 
 
+async def test_an_abort_behind_a_backlog_does_not_prevent_it(cluster, monkeypatch):
+    await create_resizable(cluster, 1)
+    await (await cluster.client.subscribe(TOPIC, "s", consumer_type=ConsumerType.KeyShared)).close()
+    await set_policy(cluster, "1-8", dead_letter_policies="s:3")
+    traffic = await cluster.traffic()
+    await traffic.send(1)
+    transaction = cluster.client.transaction()
+    await traffic.producer.send(b"", transaction=transaction)
+    await transaction.abort()
+    owner = next(filter(None, (x.broker.registry.get(partition(0)) for x in cluster.nodes)))
+    await eventually(lambda: owner.subscription_named("s").backlog_messages, 1)
+    monkeypatch.setattr(resize_obstacles, "STUCK_MS", -1)
+
+    await make(cluster, Size(1, 0), 2)
+
+
 async def test_doctor_says_what_prevents_a_growth_and_its_command_works(cluster):
     await hot_topic(cluster)
 
