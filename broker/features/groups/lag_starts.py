@@ -6,6 +6,7 @@ That copy is cut to the end of the log, and a group that has not committed has n
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from functools import partial
 
 from broker.features.groups.records import LagStarted
@@ -16,13 +17,23 @@ from magnetar.runtime.clock import Clock
 from metadata.levels import LAG_STARTS
 
 
+@dataclass(slots=True)
+class _Watch:
+    """A new member without a commit, whose client may still show where it begins."""
+
+    client: str
+    until_s: float
+    is_guess: bool
+    """Whether the group's lag begins at 0 only because no lookup was seen."""
+    lowest: int | None
+
+
 class LagStarts:
     def __init__(self, topic: Topic, clock: Clock) -> None:
         self._topic = topic
         self._clock = clock
         self.offsets: dict[str, int] = {}
-        self._awaited: dict[str, tuple[str, float]] = {}
-        """The groups whose member may still look up its first offset: its client, and how long."""
+        self._watched: dict[str, _Watch] = {}
 
     async def set(self, group: str, offset: int) -> None:
         """Return once the offset is durable, if the cluster's level allows storing it."""
@@ -31,27 +42,45 @@ class LagStarts:
             await done(partial(self._topic.write_state, LagStarted(group, offset)))
 
     async def assigned(self, group: str, client: str) -> None:
-        """Begin at the offset that a member without a commit has looked up, or else at 0."""
-        if group not in self.offsets:
-            if (offset := self._looked_up(client)) is None:
-                self._awaited[group] = client, self._clock.monotonic_s() + lookups.KEPT_S
-            await self.set(group, offset or 0)
+        """Count from where a member without a commit begins, if the group has no earlier start."""
+        before = self._watched.get(group)
+        is_guess = group not in self.offsets or (before is not None and before.is_guess)
+        until_s = self._clock.monotonic_s() + lookups.KEPT_S
+        watch = _Watch(client, until_s, is_guess, before.lowest if before else None)
+        self._watched[group] = watch
+        if (offset := self._start(group, watch)) != self.offsets.get(group):
+            await self.set(group, offset)
 
-    def _looked_up(self, client: str) -> int | None:
-        fetcher = self._topic.fetcher
-        return None if fetcher is None else fetcher.lookups.lowest(client)
+    def _start(self, group: str, watch: _Watch) -> int:
+        """Return the lowest offset at which the group may have begun.
+
+        Only a lookup replaces the guess of 0, because a fetch may not be the member's first. A
+        lower fetch corrects it, because the lookup may be that of another client with the same id.
+        """
+        start = self.offsets.get(group, 0)
+        if (fetcher := self._topic.fetcher) is None:
+            return start
+        looked_up = fetcher.lookups.lowest(watch.client)
+        seen = watch.lowest, looked_up, fetcher.fetches.lowest(watch.client)
+        watch.lowest = min((one for one in seen if one is not None), default=None)
+        if watch.lowest is None:
+            return start
+        if watch.is_guess and looked_up is not None:
+            watch.is_guess = False
+            return watch.lowest
+        return min(start, watch.lowest)
 
     def maintain(self) -> None:
-        for group, (client, until_s) in [*self._awaited.items()]:
-            if offset := self._looked_up(client):
+        for group, watch in [*self._watched.items()]:
+            if (offset := self._start(group, watch)) != self.offsets[group]:
                 self.offsets[group] = offset
                 self._topic.write_state(LagStarted(group, offset), lambda _error: None)
-            if offset is not None or self._clock.monotonic_s() >= until_s:
-                del self._awaited[group]
+            if self._clock.monotonic_s() >= watch.until_s:
+                del self._watched[group]
 
     def forget(self, group: str) -> None:
         self.offsets.pop(group, None)
-        self._awaited.pop(group, None)
+        self._watched.pop(group, None)
 
     def snapshot(self) -> Iterator[LagStarted]:
         if self.offsets and self._topic.level() >= LAG_STARTS:

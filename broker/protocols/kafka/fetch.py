@@ -408,12 +408,17 @@ class Fetches:
             (name, wanted.index) for name, wanted, _, _ in unopened
         )
         await self._keep_records(fetchers)
+        client = self._client_name()
         for name, wanted, partitions, place in unopened:
             if isinstance(fetcher := fetchers[name, wanted.index], Exception):
                 partitions[place] = FetchedPartition(wanted.index, code_of(fetcher, READING))
             else:
                 partitions[place] = Read(name, fetcher, wanted, ready)
+                fetcher.fetches.note(client, max(wanted.offset, 0))
         return plan
+
+    def _client_name(self) -> str:
+        return client_of(f"/{self._client.address.host}", self._client.header.client_id)
 
     async def _keep_records(self, fetchers: dict[Key, Fetcher | Exception]) -> None:
         """Turn on Kafka's default retention. If that fails, the next fetch tries again."""
@@ -465,14 +470,14 @@ class Fetches:
         }
         fetchers = await self._open(times_ms, DESCRIBE)
         committed = request.isolation_level == READ_COMMITTED
-        version, client_id = self._client.header.version, self._client.header.client_id
+        version = self._client.header.version
         found = await concurrently(
             times_ms,
             lambda key: _listed(key[1], fetchers[key], times_ms[key], committed, version),
             READ_TIMEOUT_S,
         )
 
-        client = client_of(f"/{self._client.address.host}", client_id)
+        client = self._client_name()
         for key, listed in found.items():
             if isinstance(fetcher := fetchers[key], Fetcher) and not isinstance(listed, Exception):
                 fetcher.lookups.note(

@@ -101,6 +101,7 @@ class Fetcher:
         self._positions: dict[int, Position] = {}
         self._in_use_until_s = 0.0
         self.lookups = Lookups(clock)
+        self.fetches = Lookups(clock)
         self.traffic = TrafficCounter(clock.monotonic_s())
         self.waiting: dict[Callable[[], None], None] = {}
         """The callbacks to call whenever messages were stored, and when the topic closes."""

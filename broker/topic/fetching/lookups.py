@@ -1,4 +1,4 @@
-"""Remembers which offsets clients have looked up, which is where one without a commit begins."""
+"""Remembers the offsets that clients ask for, which show where one without a commit begins."""
 
 from __future__ import annotations
 
@@ -24,6 +24,6 @@ class Lookups:
                 del self._found[next(iter(self._found))]
 
     def lowest(self, client: str) -> int | None:
-        """Return the lowest offset that a client has lately looked up, if any."""
+        """Return the lowest offset that a client has lately asked for, if any."""
         offset, until_s = self._found.get(client, (None, 0.0))
         return offset if self._clock.monotonic_s() < until_s else None

@@ -113,6 +113,57 @@ async def test_a_member_that_begins_at_the_end_has_no_lag_of_old_records(
     assert await traced(shop, 9) != await traced(shop, 10) == "waiting"
 
 
+async def maintained(shop: Shop, wanted: Shown) -> None:
+    async def is_shown():
+        for feature in features(shop):
+            feature.maintain()
+        return (await shop.groups.get("g", namespace=SALES)).lag
+
+    await eventually(is_shown, wanted.messages)
+    await until_shown(shop, wanted)
+
+
+@extended
+async def test_a_member_that_restarts_at_the_first_record_has_the_lag_of_all(shop: Shop) -> None:
+    await shop.at_owner(lambda raw: raw.offset("t", -1))
+    await produce(shop, 1)
+    _, member_id = await shop.join("g", 0)
+    await until_shown(shop, Shown(1, True))
+    await leave(shop, member_id)
+    await shop.unload()
+
+    await shop.join("g", 0)
+    await shop.at_owner(lambda raw: raw.offset("t", -2))
+
+    await maintained(shop, Shown(11, True))
+    assert await traced(shop, 0) == "waiting"
+    await shop.unload()
+    await until_shown(shop, Shown(11, True))
+
+
+@extended
+@pytest.mark.parametrize("is_late", [False, True])
+async def test_the_lookup_of_a_client_with_the_same_id_hides_no_lag(shop: Shop, is_late) -> None:
+    await shop.at_owner(lambda raw: raw.offset("t", -1))
+    await produce(shop, 1)
+    if is_late:
+        await shop.join("g", 0)
+        await maintained(shop, Shown(1, True))
+    await shop.at_owner(lambda raw: raw.fetch("t", 2))
+    if not is_late:
+        await shop.join("g", 0)
+
+    await maintained(shop, Shown(9, True))
+
+
+@extended
+async def test_a_fetch_without_a_lookup_is_not_taken_for_the_first_one(shop: Shop) -> None:
+    await shop.at_owner(lambda raw: raw.fetch("t", 8))
+    await shop.join("g", 0)
+
+    await maintained(shop, Shown(10, True))
+
+
 @extended
 async def test_a_group_without_a_commit_keeps_nothing_and_forgets_a_topic_that_it_left(
     shop,
