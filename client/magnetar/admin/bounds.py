@@ -37,8 +37,6 @@ def bound_of_group(group: GroupSummary) -> str:
 def bound_of_partitions(partitions: Sequence[GroupPartition]) -> str:
     """Return the words for the sum of a group's lags in these partitions."""
     return bound(
-        lower=any(
-            x.problem or (x.lag is None and x.member_ids and x.end_offset) for x in partitions
-        ),
+        lower=any(x.problem or (x.lag is None and x.end_offset) for x in partitions),
         upper=any(one.is_lag_upper_bound for one in partitions),
     )

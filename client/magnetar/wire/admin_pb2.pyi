@@ -10066,10 +10066,13 @@ class GroupRow(_message.Message):
     MEMBERS_FIELD_NUMBER: _builtins.int
     TOPICS_FIELD_NUMBER: _builtins.int
     TOPICS_CREATED_MS_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     type: _builtins.str
     state: _builtins.str
     members: _builtins.int
+    partitions: _builtins.int
+    """The partitions that know a consumer group without members."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -10083,10 +10086,11 @@ class GroupRow(_message.Message):
         members: _builtins.int = ...,
         topics: _abc.Iterable[_builtins.str] | None = ...,
         topics_created_ms: _abc.Iterable[_builtins.int] | None = ...,
+        partitions: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["members", b"members", "name", b"name", "state", b"state", "topics", b"topics", "topics_created_ms", b"topics_created_ms", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["members", b"members", "name", b"name", "partitions", b"partitions", "state", b"state", "topics", b"topics", "topics_created_ms", b"topics_created_ms", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -72,7 +72,9 @@ class RemoteGroups:
         found = []
         for one in reply.coordinators:
             rows = [
-                GroupRow(x.name, x.type, x.state, x.members, x.topics, x.topics_created_ms)
+                GroupRow(
+                    x.name, x.type, x.state, x.members, x.topics, x.topics_created_ms, x.partitions
+                )
                 for x in one.groups
             ]
             found.append(CoordinatorGroups(one.topic, one.loaded, rows))

@@ -105,21 +105,21 @@ class GroupListing:
     async def _summary(
         self, one: _Listed, incomplete: Mapping[str, Sequence[PartitionLags]], has_gaps: bool
     ) -> GroupSummary:
-        topics = []
+        topics, partitions = [], 0
         for topic, created_ms in zip(one.row.topics, one.row.topics_created_ms, strict=True):
             full = f"{PERSISTENT}{one.namespace}/{topic}"
             with suppress(TopicNotFound, InvalidTopicName):  # offsets outlive their topic
-                if (
-                    created_ms
-                    and (await self._leaders.describe(TopicName.parse(full))).created_ms
-                    > created_ms
-                ):
-                    continue
+                if created_ms:
+                    described = await self._leaders.describe(TopicName.parse(full))
+                    if described.created_ms > created_ms:
+                        continue
+                    partitions += len(described.indexes)
                 topics.append(topic)
                 has_gaps = has_gaps or any(
                     one.name not in (x.subscriptions if one.type == SHARE else x.groups)
                     for x in incomplete.get(full, ())
                 )
+        has_gaps |= 0 < one.row.partitions < partitions  # as after a growth of its topic
         return GroupSummary(*one[:5], tuple(sorted(topics)), one.lag, not has_gaps)
 
     @reads("topics.stats")

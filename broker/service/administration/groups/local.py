@@ -347,7 +347,8 @@ def _row(name: str, view: GroupView, commits: Mapping[str, Commit]) -> GroupRow:
         topics[topic] = max(topics.get(topic, 0), one.topic_created_ms)
     if view.members:
         topics |= dict.fromkeys(view.topics, 0)
-    return GroupRow(name, view.type, view.state, len(view.members), [*topics], [*topics.values()])
+    members, partitions = len(view.members), 0 if view.members else len(commits)
+    return GroupRow(name, view.type, view.state, members, [*topics], [*topics.values()], partitions)
 
 
 def _stored_rows(_topic: TopicRecord, records: Sequence[Any]) -> list[GroupRow]:

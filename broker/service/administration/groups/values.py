@@ -74,6 +74,8 @@ class GroupRow(NamedTuple):
     topics: Sequence[str]
     topics_created_ms: Sequence[int]
     """For each topic, the latest creation time that the group's offsets fit. 0 if any does."""
+    partitions: int = 0
+    """The number of partitions that know a consumer group without members, or else 0."""
 
 
 class CoordinatorGroups(NamedTuple):

@@ -140,10 +140,8 @@ async def test_the_list_is_paged_by_lag_and_loads_no_topic(shop):
 @extended
 async def test_a_lag_that_an_unloaded_topic_omits_is_read_from_its_state(shop, monkeypatch):
     monkeypatch.setattr("broker.topic.retention.backlog_summary.STORED_BYTES", 1_500)
-    await shop.commit("a" * 1_000, 0)
-    await shop.commit("b" * 1_000, 1)
-    await shop.commit("c" * 1_000, 9)
-    await shop.commit("d" * 1_000, 10)
+    for name, offset in zip("abcd", (0, 1, 9, 10), strict=True):
+        await shop.commit(name * 1_000, offset, 4)
     await shop.at_owner(lambda raw: raw.trim("t", 2))
     async with client(shop.nodes[0], "boss") as boss:
         producer = await boss.create_producer(f"{SALES}/t-partition-0")
@@ -376,7 +374,7 @@ async def test_the_commands_and_routes(shop):
         assert await shop.offsets("g") == [2, 2]
         assert (await http.get(f"{path}/reset?to=offset")).status == 412
         assert [(await http.delete(path)).status for _ in range(2)] == [204, 404]
-    await shop.commit("g", 1)
+    await shop.commit("g", 1, 4)
     lag = json.loads(await shop.command("get", *where, "--json"))["lag"]
     assert (
         json.loads(await shop.command("delete", *where, "--yes", "--json"))["messages"] == lag > 0

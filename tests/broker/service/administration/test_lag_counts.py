@@ -79,12 +79,12 @@ async def test_a_partition_without_a_commit_counts_until_the_first_one(shop: Sho
 
 @extended
 async def test_a_lag_without_a_commit_outlives_its_member_but_not_its_group(shop: Shop) -> None:
-    await leave(shop, (await shop.join("g", 0))[1])
-    await until_shown(shop, Shown(10, True))
+    await leave(shop, (await shop.join("g", 0, 1))[1])
+    await until_shown(shop, Shown(14, True))
     await shop.unload()
-    await until_shown(shop, Shown(10, True), views=lists_of)
+    await until_shown(shop, Shown(14, True), views=lists_of)
     await produce(shop, 2)
-    await until_shown(shop, Shown(12, True))
+    await until_shown(shop, Shown(16, True))
 
     await shop.groups.delete("g", namespace=SALES)
 
@@ -231,6 +231,18 @@ async def test_assignments_wait_for_the_level_that_stores_them(shop: Shop, monke
         feature.maintain()
 
     await until_shown(shop, Shown(7, True))
+
+
+@extended
+async def test_a_stopped_group_has_at_least_its_lag_after_its_topic_has_grown(shop: Shop) -> None:
+    await shop.commit("g", 7, 4)
+    await until_shown(shop, Shown(3))
+
+    await shop.admin.topics.resize(TOPIC, 3)
+    await produce(shop, 5, partition=2)
+
+    assert "at least 3" in await shop.command("list")
+    assert "lag at least 3" in await shop.command("get", "g", f"--namespace={SALES}")
 
 
 async def test_a_commit_beyond_the_end_counts_from_its_offset_and_is_reported(shop: Shop) -> None:
