@@ -47,6 +47,8 @@ _KEYS_PER_BLOCK: Final = 64
 """A lower bound of the entries in one block of a RocksDB file."""
 _PREFETCH_AHEAD: Final = 2_048
 _DERIVED_AT_ONCE: Final = 2_048
+_MAX_SINGLE_DELETIONS: Final = 128
+_MAX_DELETED_RANGES: Final = 512
 _KEYS_CHECKED_AT_START: Final = 1_024
 _UNREADABLE: Final = ".unreadable"
 """The suffix of the marker file that flags a damaged index. It is next to the index folder."""
@@ -84,6 +86,7 @@ class RocksIndex:
             self._unreadable.unlink(missing_ok=True)
             self._files = self._open(folder)
         self.damaged = False
+        self._deleted_ranges = 0
         self._options = WriteOptions()
         self._options.disable_wal = True  # type: ignore[method-assign, assignment]
 
@@ -138,19 +141,21 @@ class RocksIndex:
         changes = WriteBatch(raw_mode=True)
         put = changes.put
         pack_key, pack_location = _ENTRY_KEY.pack, _LOCATION.pack
-        for ledger_id, entry_ids, location in batch.groups:
+        groups, locations = batch.groups, batch.locations
+        if forgotten := dict.fromkeys(batch.forgotten):
+            groups = [one for one in groups if one[0] not in forgotten]
+            locations = [one for one in locations if one[0] not in forgotten]
+        for ledger_id, entry_ids, location in groups:
             _put_group(changes, ledger_id, entry_ids, pack_location(*location))
         packed, value = None, b""
-        for ledger_id, entry_id, location in batch.locations:
+        for ledger_id, entry_id, location in locations:
             if location is not packed:
                 packed, value = location, pack_location(*location)
             changes[pack_key(b"e", ledger_id, entry_id)] = value
         for ledger_id, state in batch.states.items():
             put(_LEDGER_KEY.pack(b"s", ledger_id), state)
-        for ledger_id in batch.forgotten:
-            changes.delete_range(
-                _ENTRY_KEY.pack(b"e", ledger_id, 0), _ENTRY_KEY.pack(b"e", ledger_id + 1, 0)
-            )
+        for ledger_id in forgotten:
+            self._delete_entries(changes, ledger_id)
         for ledger_id in batch.pruned:
             changes.delete(_LEDGER_KEY.pack(b"s", ledger_id))
         for (file_id, ledger_id), size in batch.usage.items():
@@ -168,6 +173,18 @@ class RocksIndex:
         self._files.write(changes, self._options)
         if batch.position is not None and batch.position == self._incomplete_until:
             self._incomplete_until = None
+        if self._deleted_ranges >= _MAX_DELETED_RANGES:
+            self._deleted_ranges = 0
+            self.flush_soon()
+
+    def _delete_entries(self, changes: WriteBatch, ledger_id: LedgerId) -> None:
+        """Avoid deleting a range: RocksDB then sorts all unflushed ones again for the next read."""
+        prefix = _LEDGER_KEY.pack(b"e", ledger_id)
+        if (keys := self._files.few_keys(prefix, _MAX_SINGLE_DELETIONS)) is None:
+            changes.delete_range(prefix, _LEDGER_KEY.pack(b"e", ledger_id + 1))
+            self._deleted_ranges += 1
+        for key in keys or ():
+            changes.delete(key)
 
     def flush(self) -> None:
         self._files.flush()

@@ -69,12 +69,14 @@ class Usage:
                 before = self._cached.get(pair) or self._index.usage(*pair)
                 batch.usage[pair] = before + size_bytes
                 self._grow(batch, pair[0], size_bytes)
-        for ledger_id in forgotten:
+        if forgotten and self._knows_all_ledgers and not batch.is_repeated:
             # Compaction repeats tombstones, and a search among deleted keys is slow.
-            if ledger_id in self._ledgers or batch.is_repeated or not self._knows_all_ledgers:
-                for file_id, size_bytes in self._index.usage_of_ledger(ledger_id):
-                    batch.usage[file_id, ledger_id] = 0
-                    self._grow(batch, file_id, -size_bytes)
+            added = {ledger_id for _, ledger_id in batch.added_bytes}
+            batch.forgotten[:] = [x for x in forgotten if x in self._ledgers or x in added]
+        for ledger_id in dict.fromkeys(batch.forgotten):
+            for file_id, size_bytes in self._index.usage_of_ledger(ledger_id):
+                batch.usage[file_id, ledger_id] = 0
+                self._grow(batch, file_id, -size_bytes)
         self._index.write(batch)
         self._written(batch)
 

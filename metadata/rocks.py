@@ -205,6 +205,25 @@ class RocksFolder:
             yield key, cursor().value()
             cursor().next()
 
+    def few_keys(self, prefix: bytes, limit: int) -> list[bytes] | None:
+        """Return the keys with a prefix, or None if that means passing over more than `limit`.
+
+        Deleted keys count too, also those behind the prefix. None is also the result of an error.
+        """
+        options, keys = ReadOptions(), list[bytes]()
+        options.set_max_skippable_internal_keys(limit)
+        cursor = self._cursor(options)
+        cursor().seek(prefix)
+        while cursor().valid() and len(keys) <= limit:
+            if not (key := cursor().key()).startswith(prefix):
+                return keys
+            keys.append(key)
+            cursor().next()
+        with contextlib.suppress(Exception):
+            cursor().status()
+            return None if cursor().valid() else keys
+        return None
+
     def first_key_from(self, start: bytes) -> bytes | None:
         """Return the lowest key >= `start`, or None."""
         cursor = self._cursor()
@@ -242,8 +261,8 @@ class RocksFolder:
                 failure = error
         raise self._translate("cannot be opened", failure) from failure
 
-    def _cursor(self) -> _Cursor:
-        cursor = _Cursor(self._opened().iter(ReadOptions()))
+    def _cursor(self, options: ReadOptions | None = None) -> _Cursor:
+        cursor = _Cursor(self._opened().iter(options or ReadOptions()))
         self._cursors.add(cursor)
         return cursor
 

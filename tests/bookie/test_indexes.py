@@ -380,3 +380,33 @@ async def test_R16_a_reopened_index_gets_back_the_start_of_a_half_indexed_commit
 
     assert len(await it.bodies(0, 5)) == 5
     await it.storage.stop()
+
+
+@pytest.mark.parametrize("entries", [1, 128, 129, 1_000])
+def test_a_forgotten_ledger_loses_all_entries_also_those_of_its_batch(
+    index: Index, entries
+) -> None:
+    index.write(IndexBatch(groups=[(one, range(entries), place(0)) for one in (6, 7, 8)]))
+
+    later = [(7, range(entries, entries + 2), place(1))]
+    index.write(IndexBatch(groups=later, locations=[add(7, 5_000, place(2))], forgotten=[7, 9]))
+
+    assert [*index.ledgers()] == [6, 8]
+    assert [index.last_entry(one) for one in (6, 7, 8)] == [entries - 1, -1, entries - 1]
+
+
+@pytest.mark.parametrize(("entries", "flushes"), [(0, 0), (3, 0), (130, 2)])
+def test_few_deleted_ranges_wait_for_a_flush(tmp_path: Path, monkeypatch, entries, flushes) -> None:
+    """RocksDB sorts them again after each write, which would make deletions quadratic."""
+    index, ledgers = RocksIndex(tmp_path / "index"), range(1_100)
+    index.write(IndexBatch(groups=[(one, range(entries), place(0)) for one in ledgers]))
+    calls = Mock()
+    monkeypatch.setattr("bookie.rocks_index.WriteBatch", lambda **_: calls)
+    monkeypatch.setattr(index._files, "write", lambda *_: None)
+    monkeypatch.setattr(index, "flush_soon", calls.flush_soon)
+
+    for one in ledgers:
+        index.write(IndexBatch(forgotten=[one]))
+
+    assert calls.flush_soon.call_count == flushes
+    assert calls.delete_range.call_count == (len(ledgers) if flushes else 0)
