@@ -11,13 +11,15 @@ MAX_FRAME_BYTES: Final = 64 << 20
 MAX_METADATA_BYTES: Final = 4 * MAX_TOKEN_CHARACTERS
 """Brokers forward a token's roles as JSON, which can be larger than the token."""
 KEEPALIVE_TIME_MS: Final = 3_000
-KEEPALIVE_TIMEOUT_MS: Final = 3_000
 PING_TIMEOUT_MS: Final = 10_000
 """How long to wait for the reply to an HTTP/2 ping before closing the connection.
 
 This is the timeout that detects a frozen peer, and gRPC's default of one minute is too slow for
 that. A very short value would close busy connections, because a ping waits behind the data that is
 already queued.
+
+It is also the value of `grpc.keepalive_timeout_ms`, which gRPC sets as the socket's
+TCP_USER_TIMEOUT. With less, the kernel would end a connection in an outage that a ping outlasts.
 """
 SERVER_KEEPALIVE_TIME_MS: Final = 10_000
 SERVER_PING_TIMEOUT_MS: Final = 3 * PING_TIMEOUT_MS
@@ -52,7 +54,7 @@ _COMMON: Final[ChannelOptions] = (
 CLIENT_OPTIONS: Final[ChannelOptions] = (
     *_COMMON,
     ("grpc.keepalive_time_ms", KEEPALIVE_TIME_MS),
-    ("grpc.keepalive_timeout_ms", KEEPALIVE_TIMEOUT_MS),
+    ("grpc.keepalive_timeout_ms", PING_TIMEOUT_MS),
     ("grpc.http2.ping_timeout_ms", PING_TIMEOUT_MS),
     # The SDK has its own back-off and makes a new channel for each attempt.
     ("grpc.use_local_subchannel_pool", 1),
@@ -93,6 +95,6 @@ SERVER_OPTIONS: Final[ChannelOptions] = (
     ("grpc.http2.min_ping_interval_without_data_ms", KEEPALIVE_TIME_MS // 3),
     ("grpc.http2.max_ping_strikes", 0),
     ("grpc.keepalive_time_ms", SERVER_KEEPALIVE_TIME_MS),
-    ("grpc.keepalive_timeout_ms", 2 * KEEPALIVE_TIMEOUT_MS),
+    ("grpc.keepalive_timeout_ms", SERVER_PING_TIMEOUT_MS),
     ("grpc.http2.ping_timeout_ms", SERVER_PING_TIMEOUT_MS),
 )
