@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib.machinery import ExtensionFileLoader, ModuleSpec
 from importlib.util import spec_from_file_location
+from itertools import count
 from pathlib import Path
 from typing import Any, Final
 from weakref import WeakSet
@@ -65,6 +66,8 @@ _FILE: Final[str] = getattr(sys.modules.get(_LIBRARY), "__file__", None) or ""
 _used = _stale = False
 _users: WeakSet[object] = WeakSet()
 _inherited: list[Any] = []
+_copies = count(1)
+"""Numbers the copies of the library that this process and its ancestors have loaded."""
 _paused_collections: list[bool] = []
 """For each fork in progress, whether it has disabled the garbage collector."""
 
@@ -189,9 +192,10 @@ def _copied(file: str) -> Iterator[str]:
         return
     descriptor = os.memfd_create("grpc")
     try:
-        path = Path(f"/proc/self/fd/{descriptor}")
-        path.write_bytes(content)
-        yield str(path)
+        # `dlopen` knows a loaded library by its name, and an ancestor may have had this descriptor.
+        name = f"/proc/self/fd/{'./' * next(_copies)}{descriptor}"
+        Path(name).write_bytes(content)
+        yield name
     finally:
         os.close(descriptor)
 

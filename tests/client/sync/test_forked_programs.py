@@ -54,6 +54,22 @@ with magnetar.sync.Client() as client, client.create_producer("jobs") as produce
     thread.join()
     producer.flush()
 """
+DAEMONS = """
+if not hasattr(os, "memfd_create"):  # some builds of Python lack it
+    import ctypes
+    os.memfd_create = lambda name: ctypes.CDLL(None).memfd_create(name.encode(), 1)
+for generation in range(4):
+    client = magnetar.sync.Client()
+    client.create_producer("jobs").send(b"%d" % generation)
+    with open("/proc/self/maps") as maps:
+        copies = {line.split()[4] for line in maps if "memfd:grpc" in line}
+    assert len(copies) == generation, copies
+    if generation == 3:
+        os._exit(0)
+    if child := os.fork():
+        os._exit(os.waitpid(child, 0)[1] != 0)
+    os.closerange(3, 1024)
+"""
 INHERITED = """
 def refused(call, *given):
     try:
@@ -208,6 +224,13 @@ def test_children_publish_while_their_parent_does(url: str) -> None:
     run(FORK + WHILE_OPEN, url)
 
     assert _published(url) == {"parent", "child", "grandchild"}
+
+
+@pytest.mark.extended
+def test_each_generation_may_close_its_inherited_descriptors(url: str) -> None:
+    run(FORK + DAEMONS, url)
+
+    assert _published(url) == {"0", "1", "2", "3"}
 
 
 @pytest.mark.extended
