@@ -31,8 +31,9 @@ LEAST_SECRET_BYTES: Final = 32
 SECRET_ALGORITHMS: Final = ("HS256", "HS384", "HS512")
 RSA_ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 CURVES: Final = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
-EDWARDS: Final = "EdDSA"
-ALGORITHMS: Final = (*SECRET_ALGORITHMS, *RSA_ALGORITHMS, *CURVES.values(), EDWARDS)
+EDWARDS: Final = ("EdDSA", "Ed25519")
+"""Two names of one algorithm. RFC 9864 replaces the first with the second."""
+ALGORITHMS: Final = (*SECRET_ALGORITHMS, *RSA_ALGORITHMS, *CURVES.values(), *EDWARDS)
 _CLOCK_SKEW_S: Final = 30
 """How far the token issuer's clock may be ahead of the local clock.
 
@@ -55,6 +56,9 @@ _LOADERS: Final[tuple[Callable[[bytes], Any], ...]] = (
 )
 
 _log = logging.getLogger(__name__)
+
+with suppress(ValueError):  # PyJWT or the application knows the name already
+    jwt.register_algorithm(EDWARDS[1], jwt.get_algorithm_by_name(EDWARDS[0]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +104,7 @@ class Key:
         if not isinstance(fields, dict) or fields.get("use", "sig") != "sig" or "d" in fields:
             return None
         try:
-            found = jwt.PyJWK(fields)
+            found = jwt.PyJWK(fields, EDWARDS[0] if fields.get("alg") in EDWARDS else None)
             algorithm = _choose_algorithm(
                 found.algorithm_name, *_algorithms_of(found.key, "the key")
             )
@@ -113,6 +117,11 @@ class Key:
         if not self.private:
             raise InvalidArgument("cannot sign tokens with a public key; give the private key")
         return jwt.encode(claims, self.material, self.algorithm)
+
+    @property
+    def algorithm_names(self) -> tuple[str, ...]:
+        """The names that a token's header may give to the key's algorithm."""
+        return EDWARDS if self.algorithm in EDWARDS else (self.algorithm,)
 
     @property
     def checking(self) -> Any:
@@ -160,7 +169,7 @@ class Verifier:
 
     def _claims(self, token: str, keys: Sequence[Key]) -> dict[str, Any]:
         algorithm = jwt.get_unverified_header(token).get("alg")
-        if not (fitting := [key for key in keys if key.algorithm == algorithm]):
+        if not (fitting := [key for key in keys if algorithm in key.algorithm_names]):
             accepted = " or ".join(sorted({key.algorithm for key in keys}))
             raise WrongKey(
                 "the token is not signed with an accepted algorithm; get a token signed with"
@@ -171,7 +180,7 @@ class Verifier:
                 claims = jwt.decode(
                     token,
                     key.checking,
-                    algorithms=[key.algorithm],
+                    algorithms=key.algorithm_names,
                     leeway=_CLOCK_SKEW_S,
                     audience=self.audience or None,
                     issuer=self.issuer or None,
@@ -283,7 +292,7 @@ def _algorithms_of(material: Any, where: str) -> tuple[tuple[str, ...], str]:
             )
         return RSA_ALGORITHMS, f"{where} is an RSA key"
     if isinstance(material, ed25519.Ed25519PrivateKey | ed25519.Ed25519PublicKey):
-        return (EDWARDS,), f"{where} is an Ed25519 key"
+        return EDWARDS, f"{where} is an Ed25519 key"
     curve = getattr(material, "curve", None)
     if isinstance(curve, ec.EllipticCurve) and curve.name in CURVES:
         return (CURVES[curve.name],), f"{where} is a key on the curve {curve.name}"

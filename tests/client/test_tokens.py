@@ -175,3 +175,19 @@ def test_roles_from_names_with_dots_and_from_scopes(key: Key) -> None:
     token = key.sign({"kubernetes.io": {"serviceaccount": {"name": "app"}}, "scope": "read write"})
     verifier = Verifier(role_claim="kubernetes.io.serviceaccount.name", groups_claim="scope")
     assert verifier.identity(token, [key]) == Identity("app", groups=("read", "write"))
+
+
+@pytest.mark.parametrize("published_as", ["EdDSA", "Ed25519", None])
+@pytest.mark.parametrize("signed_as", ["EdDSA", "Ed25519"])
+def test_an_ed25519_key_has_two_algorithm_names(tmp_path: Path, published_as, signed_as) -> None:
+    signs, checks = written(tmp_path, signed_as)
+    key = Key.read(signs, signed_as)
+    fields = jwt.algorithms.OKPAlgorithm.to_jwk(key.checking, as_dict=True)
+    published = Key.from_jwk(fields | {"alg": published_as} if published_as else fields)
+    token = key.sign({"sub": "app"})
+
+    assert jwt.get_unverified_header(token)["alg"] == signed_as
+    for one in (published, Key.read(checks)):
+        assert Verifier().identity(token, [one]).role == "app"
+    with pytest.raises(Unauthorized, match="accepted algorithm"):
+        Verifier().identity(token, [Key("HS256", b"k" * 32)])

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from magnetar.errors import InvalidArgument
-from magnetar.tokens import ALGORITHMS, RSA_ALGORITHMS, SECRET_ALGORITHMS
+from magnetar.tokens import ALGORITHMS, EDWARDS, RSA_ALGORITHMS, SECRET_ALGORITHMS
 
 
 def new_key(algorithm: str) -> tuple[bytes, bytes]:
@@ -28,7 +28,7 @@ def new_key(algorithm: str) -> tuple[bytes, bytes]:
             return f"{secrets.token_hex(32)}\n".encode(), b""
         case name if name in RSA_ALGORITHMS:
             made: Any = rsa.generate_private_key(65537, 3072)
-        case "EdDSA":
+        case name if name in EDWARDS:
             made = ed25519.Ed25519PrivateKey.generate()
         case name:
             curves: dict[str, ec.EllipticCurve] = {
