@@ -9,22 +9,32 @@ from typing import Any, Final, Self
 from avro import compatibility, io, schema
 from avro.compatibility import SchemaCompatibilityResult, SchemaCompatibilityType
 from avro.compatibility import SchemaIncompatibilityType as Kind
+from avro.name import Names
 
 from broker.schemas.avro_writer import AvroWriter
 from broker.schemas.language import Parsed, Steps, at_field
-from broker.schemas.logical_values import LOGICAL_TYPE, avro_value
+from broker.schemas.logical_values import LOGICAL_TYPE, avro_meaning, avro_value
 
 MAX_NUMBER_BYTES: Final = 10
 _SAME_IN_JSON: Final = ({"int", "long"}, {"float", "double"}, {"enum", "string"})
 """Each language describes the same JSON value by another of these types."""
+_PROMOTIONS: Final = {
+    "int": ("long", "float", "double"),
+    "long": ("float", "double"),
+    "float": ("double",),
+    "string": ("bytes",),
+    "bytes": ("string",),
+}
 
 
 class AvroDefinition(Parsed):
     """A parsed Avro schema. `kind` is AVRO, JSON or PROTOBUF, the encoding of its payloads."""
 
     def __init__(self, document: object, kind: str) -> None:
-        # Java's nested classes give names with a `$`.
-        self._schema = schema.make_avsc_object(_physical(document), validate_names=False)
+        names = Names(validate_names=False)  # Java's nested classes give names with a `$`
+        self._schema = schema.make_avsc_object(_physical(document), names, validate_names=False)
+        for one in names.names.values():
+            _prepare(one)
         self._kind = kind
 
     def why_unreadable(self, writer: Self, steps: Steps) -> str:
@@ -54,6 +64,16 @@ def _physical(document: Any) -> Any:
             for key, one in document.items()
         }
     return document
+
+
+def _prepare(named: Any) -> None:
+    """Adapt a named type to the library's checker, which knows no errors and no short aliases."""
+    if named.type == "error":
+        named.type = "record"
+    if isinstance(aliases := named.props.get("aliases"), list):
+        given = {one for one in aliases if isinstance(one, str)}
+        full = {f"{named.namespace}.{one}" for one in given if named.namespace and "." not in one}
+        named.set_prop("aliases", given | full)
 
 
 def _is_compatible(result: SchemaCompatibilityResult) -> bool:
@@ -91,6 +111,14 @@ class _Checker(compatibility.ReaderWriterCompatibilityChecker):
             # For each name and alias of the reader, the library indexes the writer's fields.
             names = sum(1 + len(one.props.get("aliases") or ()) for one in reader.fields)
             self._steps.take(names + names * len(writer.fields) // 200)
+        if self._kind == "AVRO" and reader.type == "union" and writer.type != "union":
+            self._steps.take(len(reader.schemas) // 20)
+            if (branch := _branch_for(reader, writer)) is not None:
+                return self.get_compatibility(branch, writer)
+        if self._kind == "AVRO" and _why_misread(reader, writer):
+            return SchemaCompatibilityResult(
+                SchemaCompatibilityType.incompatible, [Kind.type_mismatch]
+            )
         result = super().calculate_compatibility(reader, writer, location)
         kinds = set(result.incompatibilities)
         if self._kind != "AVRO":  # other readers ignore the names of types
@@ -103,6 +131,8 @@ class _Checker(compatibility.ReaderWriterCompatibilityChecker):
     def explain(self, reader: Any, writer: Any, path: tuple[str, ...]) -> str:
         """Describe the first problem of two incompatible schemas."""
         self._explained.add((id(reader), id(writer)))
+        if self._kind == "AVRO" and (problem := _why_misread(reader, writer)):
+            return at_field(path, problem)
         parts = [(*pair, path) for pair in _inner_pairs(reader, writer)]
         if reader.type == writer.type == "record":
             for field in reader.fields:
@@ -121,10 +151,39 @@ class _Checker(compatibility.ReaderWriterCompatibilityChecker):
         return at_field(path, f"is written as {_shown(writer)}, but read as {_shown(reader)}")
 
 
+def _branch_for(union: Any, writer: Any) -> Any:
+    """Return the branch that a reader takes even if another would fit better, or None."""
+    name = getattr(writer, "fullname", None)
+    for one in union.schemas:
+        if one.type == writer.type and getattr(one, "fullname", None) == name:
+            return one
+    return next((x for x in union.schemas if x.type in _PROMOTIONS.get(writer.type, ())), None)
+
+
+def _why_misread(reader: Any, writer: Any) -> str:
+    """Describe a problem of two types that the library's checker does not look for."""
+    if reader.type == writer.type == "record":
+        written = writer.fields_dict
+        for field in reader.fields:
+            if isinstance(aliases := field.props.get("aliases"), list):
+                found = sorted(written.keys() & {field.name, *map(str, aliases)})
+                if len(found) > 1:
+                    return f"has {found[0]!r} and {found[1]!r}, which are read as {field.name!r}"
+        return ""
+    reads, writes = (avro_meaning(one.type, one.props) for one in (reader, writer))
+    # A logical type may be added or removed, but the bytes of a decimal are no text.
+    is_text = "decimal" in reads + writes and "string" in (reader.type, writer.type)
+    if reads != writes and ((reads and writes) or is_text):
+        return f"is written as {writes or _shown(writer)}, but read as {reads or _shown(reader)}"
+    return ""
+
+
 def _inner_pairs(reader: Any, writer: Any) -> list[tuple[Any, Any]]:
     if writer.type == "union":
         return [(reader, branch) for branch in writer.schemas]
     if reader.type == "union":
+        if (branch := _branch_for(reader, writer)) is not None:
+            return [(branch, writer)]
         return [(branch, writer) for branch in reader.schemas if branch.type == writer.type]
     if reader.type == writer.type == "array":
         return [(reader.items, writer.items)]

@@ -6,6 +6,7 @@ import json
 from hashlib import blake2b
 from typing import Any, Final, Self
 
+from broker.schemas.confluent.avro_names import portable
 from broker.schemas.language import Parsed, Steps, TooComplex, parse_json
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument
@@ -22,13 +23,15 @@ PRIMITIVE_TYPES: Final = frozenset(
 )
 DEFINED_TYPES: Final = ("AVRO", "JSON", "JSON_SCHEMA", "PROTOBUF", "PROTOBUF_NATIVE", "KEY_VALUE")
 PARTS: Final = ("key", "value")
+_IN_AVRO: Final = ("AVRO", "JSON", "PROTOBUF")
 _ENCODING: Final = "kv.encoding.type"
 
 
 def normalized(schema: SchemaInfo) -> SchemaInfo:
-    """Check a schema's type and size, without parsing it. Raises InvalidArgument.
+    """Check a schema's type and size, without validating it. Raises InvalidArgument.
 
-    A primitive type loses its definition, for which clients send different placeholders.
+    A primitive type loses its definition, for which clients send different placeholders. Avro
+    gets a spelling that all brokers and readers parse.
     """
     kind = schema.type.upper()
     if kind not in PRIMITIVE_TYPES and kind not in DEFINED_TYPES:
@@ -46,6 +49,8 @@ def normalized(schema: SchemaInfo) -> SchemaInfo:
             f"the schema is too large: {size:,} bytes, the limit is {MAX_SCHEMA_BYTES:,}"
         )
     definition = "" if kind in PRIMITIVE_TYPES else schema.definition
+    if kind in _IN_AVRO and (rewritten := portable(definition)) != definition:
+        return normalized(SchemaInfo(kind, rewritten, schema.properties))
     return SchemaInfo(kind, definition, dict(schema.properties))
 
 
@@ -118,8 +123,9 @@ class _KeyValue(Parsed):
                 raise ValueError(
                     f"KEY_VALUE schemas cannot be nested; give {part}.schema.type another type"
                 )
-            inner = normalized(SchemaInfo(kind, json.dumps(document[part], separators=(",", ":"))))
-            self._parts[part] = inner.type, parse(inner)
+            text = json.dumps(document[part], separators=(",", ":"))
+            kind = normalized(SchemaInfo(kind, text)).type
+            self._parts[part] = kind, parse(SchemaInfo(kind, text))  # as it is stored
 
     def why_unreadable(self, writer: Self, steps: Steps) -> str:
         if self._encoding != writer._encoding:

@@ -31,6 +31,28 @@ _FIELDS: Final = {
     "google.type.TimeOfDay": "int32 hours=1; int32 minutes=2; int32 seconds=3; int32 nanos=4;",
 }
 """The common ones of the types that Confluent's clients import without sending them."""
+_ANNOTATED: Final = {
+    "int": ("date", "time-millis"),
+    "long": (
+        *("time-micros", "timestamp-millis", "timestamp-micros", "timestamp-nanos"),
+        *("local-timestamp-millis", "local-timestamp-micros", "local-timestamp-nanos"),
+    ),
+    "string": ("uuid",),
+    "bytes": ("decimal", "big-decimal"),
+    "fixed": ("decimal", "duration", "uuid"),
+}
+"""The logical types of Avro's specification, by the types that they may annotate."""
+
+
+def avro_meaning(kind: str, properties: Mapping[str, object]) -> str:
+    """Return a type's logical type with its unit, or "" if readers find none that is valid."""
+    if (name := properties.get(LOGICAL_TYPE)) not in _ANNOTATED.get(kind, ()):
+        return ""
+    if name != "decimal":
+        return str(name)
+    scale, precision = properties.get("scale", 0), properties.get("precision")
+    is_valid = type(scale) is int and type(precision) is int and 0 <= scale <= precision
+    return f"decimal with scale {scale}" if is_valid else ""
 
 
 def avro_value(logical_type: object, properties: Mapping[str, object], data: bytes) -> str | bytes:

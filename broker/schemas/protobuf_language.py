@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from base64 import b64decode
 from graphlib import TopologicalSorter
-from typing import Any, Final, Self
+from itertools import chain
+from typing import Any, Self
 
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
 from google.protobuf.descriptor import FieldDescriptor
@@ -15,22 +16,12 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 
 from broker.schemas.language import Mismatch, Parsed, Steps, at_field
 from broker.schemas.logical_values import protobuf_value
-from magnetar.confluent_prefix import message_position, split_protobuf_prefix
-
-_TYPE_NAMES: Final = {
-    number: name.removeprefix("TYPE_").lower()
-    for name, number in descriptor_pb2.FieldDescriptorProto.Type.items()
-}
-_INTERCHANGEABLE: Final = (
-    {"int32", "uint32", "int64", "uint64", "bool", "enum"},
-    {"sint32", "sint64"},
-    {"fixed32", "sfixed32"},
-    {"fixed64", "sfixed64"},
-    {"string", "bytes"},
+from broker.schemas.protobuf_changes import (
+    WITHOUT_FIELDS,
+    changes_refused_by_confluent,
+    misread_fields,
 )
-"""The types that Protobuf's language guide allows a field to change between."""
-_WITHOUT_FIELDS: Final = ("google.type.", "confluent.type.")
-"""The packages that Confluent's clients import without sending them."""
+from magnetar.confluent_prefix import message_position, split_protobuf_prefix
 
 
 class ProtobufDefinition(Parsed):
@@ -47,6 +38,7 @@ class ProtobufDefinition(Parsed):
             if name not in files:
                 raise ValueError(f"fileDescriptorSet lacks the imported file {name!r}")
             self._pool.AddSerializedFile(files[name].SerializeToString())
+        self._syntaxes = {name: one.syntax for name, one in files.items()}
         self._root: Any = None
         self._file = files.get(str(document.get("rootFileDescriptorName")))
         if root := document["rootMessageTypeName"]:
@@ -69,14 +61,18 @@ class ProtobufDefinition(Parsed):
                 pending.append((reads, writer._pool.FindMessageTypeByName(one.full_name), ()))
             except KeyError:
                 return f"only one of the two has the message {one.full_name}"
-        seen = set()
+        seen = {(reads.full_name, writes.full_name) for reads, writes, _ in pending}
         while pending:
             reads, writes, path = pending.pop()
+            steps.take(max(len(reads.fields), len(writes.fields)) * (1 + len(path) // 50))
+            problems = misread_fields(reads, writes, steps)
+            if not self._root and not writer._root:
+                syntaxes = self._syntaxes[reads.file.name], writer._syntaxes[writes.file.name]
+                problems = chain(problems, changes_refused_by_confluent(reads, writes, syntaxes))
+            for name, problem in problems:
+                return at_field((*path, name), problem)
             for field in reads.fields:
-                steps.take(1 + len(path) // 50)
                 written = writes.fields_by_number.get(field.number)
-                if problem := _problem_of(field, written):
-                    return at_field((*path, field.name), problem)
                 if written is not None and field.message_type is not None:
                     pair = field.message_type, written.message_type
                     if (names := (pair[0].full_name, pair[1].full_name)) not in seen:
@@ -121,23 +117,6 @@ class ProtobufDefinition(Parsed):
         return self._pool.FindMessageTypeByName(".".join(names))
 
 
-def _problem_of(read: Any, written: Any) -> str:
-    if read.is_required and (written is None or not written.is_required):
-        return "is required, but not always written"
-    if written is None:
-        return ""
-    reads, writes = _TYPE_NAMES[read.type], _TYPE_NAMES[written.type]
-    if reads != writes and not any({reads, writes} <= group for group in _INTERCHANGEABLE):
-        return f"is written as {writes}, but read as {reads}"
-    if read.message_type is not None:
-        names = [one.message_type.full_name for one in (written, read)]
-        if names[0] != names[1] and any(one.startswith(_WITHOUT_FIELDS) for one in names):
-            return f"is written as {names[0]}, but read as {names[1]}"
-    if written.is_repeated and not read.is_repeated:
-        return "is written as a list, but read as one value"
-    return ""
-
-
 def _fields_of(message: Any, steps: Steps) -> dict[str, object]:
     """Convert a message with its default values. `json_format` has no limit on its work."""
     found: dict[str, object] = {}
@@ -162,6 +141,6 @@ def _value_of(field: Any, value: Any, steps: Steps) -> object:
         return field.enum_type.values_by_number[value].name
     if (kind := field.message_type) is None:
         return value
-    if not kind.fields and kind.full_name.startswith(_WITHOUT_FIELDS):
+    if not kind.fields and kind.full_name.startswith(WITHOUT_FIELDS):
         return protobuf_value(kind.full_name, value.SerializeToString())
     return _fields_of(value, steps)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import blake2b
 from typing import Final
 
@@ -50,6 +50,8 @@ class Submitted:
 
 def identified(given: Submitted, referenced: Mapping[str, str]) -> IdentifiedSchema:
     """Join a schema with the definitions of its references. Raises InvalidArgument."""
+    if given.type == "AVRO" and not given.references:
+        given = replace(given, text=avro_names.portable(given.text))
     schema = SchemaInfo(TYPES[given.type], given.text)
     try:
         definition, content = _resolved(given, referenced)

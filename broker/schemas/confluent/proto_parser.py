@@ -22,6 +22,7 @@ SCALARS: Final = {
     if name not in ("TYPE_GROUP", "TYPE_MESSAGE", "TYPE_ENUM")
 }
 _LABELS: Final = {"optional": 1, "required": 2, "repeated": 3}
+VISIBILITIES: Final = {"local": 1, "export": 2}
 _TOKEN: Final = re.compile(
     r"""\s++|//[^\n]*+|/\*.*?\*/
     |("(?:[^"\\\n]|\\.)*+"|'(?:[^'\\\n]|\\.)*+'|\.?\d(?:[eE][-+]|[\w.])*+|[\w.]++|/(?!\*)|[^"'/])""",
@@ -60,12 +61,10 @@ class _Parser:
         self._split(self._text)
         file = self._file
         while self._tokens:
+            if self._type(file.message_type, file.enum_type, 1):
+                continue
             word = self._next()
-            if word == "message":
-                self._message(file.message_type.add(), 1)
-            elif word == "enum":
-                self._enum(file.enum_type.add())
-            elif word == "service":
+            if word == "service":
                 self._service(file.service.add())
             elif word == "extend":
                 self._extend(file)
@@ -97,6 +96,9 @@ class _Parser:
         elif word == "package":
             file.package = self._name()
         elif word == "import":
+            if file.edition >= Edition.EDITION_2024 and self._accept("option"):
+                file.option_dependency.append(self._string())
+                return
             if self._accept("public"):
                 file.public_dependency.append(len(file.dependency))
             self._accept("weak")
@@ -116,16 +118,29 @@ class _Parser:
             elif not self._accept(";"):
                 yield
 
+    def _type(self, messages: Any, enums: Any, depth: int) -> bool:
+        """Parse a message or an enum, if one is next."""
+        visibility = None
+        if self._file.edition >= Edition.EDITION_2024 and self._peek() in VISIBILITIES:
+            visibility = VISIBILITIES[self._next()]
+        if self._accept("message"):
+            self._message(messages.add(visibility=visibility), depth)
+        elif self._accept("enum"):
+            self._enum(enums.add(visibility=visibility))
+        elif visibility:
+            raise ValueError(f"expected a message or an enum, but found {self._next()!r}")
+        else:
+            return False
+        return True
+
     def _message(self, message: Any, depth: int) -> None:
         if depth > MAX_DEPTH:
             raise ValueError(f"messages are nested more than {MAX_DEPTH} levels deep")
         message.name = self._name()
         for _ in self._body(message):
-            if self._accept("message"):
-                self._message(message.nested_type.add(), depth + 1)
-            elif self._accept("enum"):
-                self._enum(message.enum_type.add())
-            elif self._accept("extend"):
+            if self._type(message.nested_type, message.enum_type, depth + 1):
+                continue
+            if self._accept("extend"):
                 self._extend(message)
             elif self._accept("reserved"):
                 self._reserved(message, MAX_FIELD, 1)

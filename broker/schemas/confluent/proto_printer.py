@@ -8,9 +8,10 @@ from typing import Any, Final
 from google.protobuf import text_encoding, text_format
 from google.protobuf.descriptor_pb2 import Edition, FieldDescriptorProto, FileDescriptorProto
 
-from broker.schemas.confluent.proto_parser import SCALARS
+from broker.schemas.confluent.proto_parser import SCALARS, VISIBILITIES
 
 _SCALAR_NAMES: Final = {number: name for name, number in SCALARS.items()}
+_VISIBILITIES: Final = {number: f"{word} " for word, number in VISIBILITIES.items()}
 
 
 def proto_text(file: FileDescriptorProto) -> str:
@@ -32,6 +33,7 @@ class _Printer:
             yield f"package {file.package};"
         for index, name in enumerate(file.dependency):
             yield f"import {'public ' * (index in file.public_dependency)}{_quoted(name)};"
+        yield from (f"import option {_quoted(name)};" for name in file.option_dependency)
         yield from _option_lines(file)
         for message in file.message_type:
             yield from _block("message", message, self._message(message))
@@ -86,7 +88,8 @@ class _Printer:
 
 
 def _block(kind: str, owner: Any, lines: Iterable[str]) -> Iterator[str]:
-    yield f"{kind} {owner.name} {{"
+    visibility = _VISIBILITIES.get(getattr(owner, "visibility", 0), "")
+    yield f"{visibility}{kind} {owner.name} {{"
     yield from (f"  {line}" for line in (*_option_lines(owner), *lines))
     yield "}"
 

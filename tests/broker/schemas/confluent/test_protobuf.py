@@ -48,6 +48,11 @@ EDITION = """
 edition = "2023"; option features.field_presence = IMPLICIT;
 message New { int32 a = 1 [features.field_presence = EXPLICIT]; reserved gone; }
 """
+VISIBLE = """
+edition = "2024"; import option "google/protobuf/descriptor.proto";
+export message New { local enum E { A = 0; } export message Inner {} E export = 1; }
+local enum Hidden { B = 0; }
+"""
 
 
 def proto(text):
@@ -56,8 +61,8 @@ def proto(text):
 
 @pytest.mark.parametrize(
     "text",
-    [PROTO3, PROTO2, EDITION, (INCLUDE / "google/protobuf/type.proto").read_text()],
-    ids=["proto3", "proto2", "edition", "type"],
+    [PROTO3, PROTO2, EDITION, VISIBLE, (INCLUDE / "google/protobuf/type.proto").read_text()],
+    ids=["proto3", "proto2", "edition", "visible", "type"],
 )
 def test_text_and_descriptor_are_the_same_schema(text, tmp_path):
     (tmp_path / "a.proto").write_text(text)
@@ -80,9 +85,11 @@ def test_text_and_descriptor_are_the_same_schema(text, tmp_path):
         ("; " * 70_000, "tokens"),
         ("message A { optional B b = 1; }", "B"),
         ("message A { optional int32 a = 1; optional int32 b = 1; }", "duplicate"),
+        ('edition = "2023"; export message A {}', "found 'export'"),
+        ('edition = "2024"; export service A {}', "expected a message or an enum"),
         ('import "other.proto";', "add it to the references"),
     ],
-    ids=range(8),
+    ids=range(10),
 )
 def test_an_invalid_file_is_refused(text, problem):
     with pytest.raises(InvalidArgument, match=problem):
