@@ -140,6 +140,8 @@ class GarbageCollector:
                 now_ms = self._clock.wall_ms()
                 await self._storage.states.prune_tombstones(now_ms - TOMBSTONE_AGE_MS)
             compaction = await self._compactor.compact()
+            if deleted:
+                self._storage.states.drop_deleted()
             self.rounds += 1
             self.last = GarbageResult(deleted, complete, compaction)
             return self.last

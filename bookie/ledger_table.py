@@ -163,6 +163,12 @@ class LedgerTable:
         """Remove the ledger from memory. Its next use loads it again."""
         self._ledgers.pop(ledger_id, None)
 
+    def drop_deleted(self) -> None:
+        """Remove the deleted ledgers whose tombstones are indexed. A late add finds those there."""
+        idle = (one for one in self._ledgers.values() if one.deleted and not one.recent)
+        for ledger_id in [one.ledger_id for one in idle if one.ledger_id not in self._pins]:
+            del self._ledgers[ledger_id]
+
     def _load(self, ledger_id: LedgerId, headers: dict[Location, RecordHeader]) -> Ledger:
         if len(self._ledgers) >= self._max_ledgers:
             self._evict()

@@ -83,6 +83,10 @@ class StoredStates:
         self._counters.ledgers_deleted += 1
         return True
 
+    def drop_deleted(self) -> None:
+        """Free the memory of deleted ledgers."""
+        self._table.drop_deleted()
+
     async def prune_tombstones(self, older_than_ms: int) -> int:
         """Remove the tombstones older than this wall-clock time, and return their number."""
         pruned: list[LedgerId] = []

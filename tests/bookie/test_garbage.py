@@ -547,3 +547,13 @@ async def test_crashes_between_many_compactions_lose_neither_entries_nor_fences(
         await it.indexed()
         files, commit_bytes = it.storage.files, 6_000  # the file being written ends with one
         assert files.total_bytes() <= 1.3 * files.usage.total_bytes + 4_000 + commit_bytes
+
+
+async def test_a_deleted_ledger_leaves_the_memory_and_still_refuses_a_late_add() -> None:
+    async with harness() as it:
+        await two_ledgers(it)
+
+        assert (await collector(it, Metadata(2)).collect()).deleted_ledgers == 1
+
+        assert [one.ledger_id for one in it.storage._table] == [2]
+        assert await it.add(request(60, ledger=1)) is Status.FENCED
