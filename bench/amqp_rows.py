@@ -47,19 +47,21 @@ def queue_backlog(outer: ProcessCluster, quick: bool) -> Figures:
         return in_loop(run(address, pid))
 
 
+async def use_temporary_queue(address: Address) -> None:
+    async with connected(address) as client:
+        await client.bind(queue := await client.declare("", exclusive=True), "amq.direct", queue)
+        await client.consume(queue, no_ack=True)
+        await client.publish(queue, b"x", exchange="amq.direct")
+        await client.receive()
+        await client.close()
+
+
 async def _use_queues(address: Address, count: int) -> None:
     left = iter(range(count))
 
     async def work() -> None:
         for _ in left:
-            async with connected(address) as client:
-                await client.bind(
-                    queue := await client.declare("", exclusive=True), "amq.direct", queue
-                )
-                await client.consume(queue, no_ack=True)
-                await client.publish(queue, b"x", exchange="amq.direct")
-                await client.receive()
-                await client.close()
+            await use_temporary_queue(address)
 
     await asyncio.gather(*(work() for _ in range(AT_ONCE)))
 
