@@ -5,6 +5,7 @@
 - `language`: what the schema languages have in common, and the limits on their work.
 - `avro_language`, `json_schema_language`, `protobuf_language`: one language each.
 - `protobuf_changes`: the rules by which a Protobuf message may change.
+- `json_schema`: compares two JSON Schemas.
 - `files`: converts between a schema and the text of a .proto, .avsc or JSON Schema file.
 - `fields`, `differences`: list a schema's fields, and compare two versions for people.
 - `decoding`: shows stored payloads and keys as JSON.

@@ -85,7 +85,7 @@ COMPARISONS = [
     (document(a={"enum": [1]}), document(a={"enum": [1, 2]}), "field 'a' may be 2"),
     (document(a={"pattern": "x"}), document(a={"pattern": "y"}), "'pattern', and that change can"),
     (negated(TEXT), negated(TEXT), ""),
-    (negated(TEXT), negated(NUMBER), "field 'a' changes 'not'"),
+    (negated(TEXT), negated(NUMBER), "field 'a' may fit"),
     (pair(V1), pair(V0), ""),
     (pair(record(id="int")), pair(V0), "in the value, field 'id'"),
     (pair(V0, "INT8"), pair(V0), "the key is written as STRING"),
