@@ -18,6 +18,7 @@ from magnetar.errors import (
     OperationTimeout,
     PartitionNotFound,
     TopicNotFound,
+    Unauthorized,
 )
 from magnetar.links.connection import Connections
 from magnetar.links.owner_calls import OwnerCalls
@@ -217,12 +218,15 @@ async def _redrive_topic(
     ConnectionFailed, which says how many messages were moved.
     """
     calls = OwnerCalls(connections, topic)
-    attempts = connections.attempts_for()
+    attempts, retries = connections.attempts_for(), connections.credential_retries()
     while True:
         attempt = _Attempt(before)
         reported = calls.unreachable
         try:
             return await attempt.follow(calls, options, max_messages, on_progress)
+        except Unauthorized as error:
+            if not retries.replace_token(error) or attempt.so_far is not before:
+                raise
         except RETRYABLE as error:
             if attempt.so_far is not before:
                 raise ConnectionFailed(

@@ -8,9 +8,10 @@ from google.protobuf.message import Message
 
 from magnetar.admin.methods import METHODS
 from magnetar.admin.transport import SERVICE
-from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
+from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout, Unauthorized
 from magnetar.links.attempts import Attempts
 from magnetar.links.connection import Connections
+from magnetar.links.credential_retries import CredentialRetries
 from magnetar.links.stream import LinkLost, public, responds
 from magnetar.wire import admin_pb2 as pb
 from magnetar.wire import broker_pb2
@@ -44,12 +45,19 @@ class AnyBroker:
     async def call(self, method: str, request: Message) -> bytes:
         """Send the request and return the reply, retrying until the operation timeout."""
         self._connections.default_namespace.change(request)
-        attempts = self._connections.attempts_for()
+        attempts, retries = self._connections.attempts_for(), self._connections.credential_retries()
+        frame = request.SerializeToString()
         while True:
-            response = await self._try_each_broker(method, request.SerializeToString(), attempts)
-            if isinstance(response, bytes):
+            try:
+                response = await self._try_each_broker(method, frame, attempts)
+            except Unauthorized as error:  # from a proxy, or from a broker's greeting
+                if retries.replace_token(error):
+                    continue
+                raise
+            if not isinstance(response, bytes):
+                await attempts.failed(response)
+            elif not _replaces_token(response, retries):
                 return response
-            await attempts.failed(response)
 
     async def _try_each_broker(
         self, method: str, frame: bytes, attempts: Attempts
@@ -120,3 +128,10 @@ class AnyBroker:
             connections.brokers.responded(address)
             await connections.brokers.until_refreshed(address)
         return response
+
+
+def _replaces_token(response: bytes, retries: CredentialRetries) -> bool:
+    reported = pb.DoneReply.FromString(response).error
+    return reported.code == broker_pb2.UNAUTHORIZED and retries.replace_token(
+        to_exception(reported)
+    )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from base64 import b64decode
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote_plus
@@ -24,6 +25,9 @@ DEFAULT_LIFETIME_S: Final = 60
 RENEW_AT: Final = 0.5
 DISCARD_AT: Final = 0.9
 """The fraction of a token's lifetime after which the token is no longer used."""
+MIN_DISCARD_PAUSE_S: Final = 5.0
+MAX_DISCARD_PAUSE_S: Final = 60.0
+"""The pause after a refused token is discarded. It doubles while the new ones are refused too."""
 
 _POST: Final = "client_secret_post"
 _BASIC: Final = "client_secret_basic"
@@ -38,6 +42,8 @@ class _Token(NamedTuple):
 
 class AuthenticationOauth2:
     """Fetches tokens from an OAuth 2.0 identity provider, and renews them before they expire.
+
+    If a broker refuses a token, the client fetches another one and tries once more.
 
     Args:
         auth_params_string: A JSON object with the keys `issuer_url`, `client_id` and
@@ -57,6 +63,7 @@ class AuthenticationOauth2:
         self._clock = clock or SystemClock()
         self._token = _Token()
         self._throttle = Throttle(self._clock)
+        self._discarded_s, self._discard_pause_s = -math.inf, 0.0
         self._last_method = ""
         self._renewal: asyncio.Future[None] | None = None
 
@@ -83,6 +90,23 @@ class AuthenticationOauth2:
             self._token = token._replace(renew_ms=now_ms + RETRY_MS)
             self._renew()
         return self._token.header
+
+    def discard(self) -> None:
+        """Stop using the current token. The client calls this after a broker has refused one.
+
+        A token that has just replaced a refused one is kept. So calls that are refused together
+        share one new token, and lasting refusals cause one request per minute.
+        """
+        now_s = self._clock.monotonic_s()
+        if (since_s := now_s - self._discarded_s) < self._discard_pause_s:
+            return
+        self._discard_pause_s = (
+            min(2 * self._discard_pause_s, MAX_DISCARD_PAUSE_S)
+            if since_s < 2 * MAX_DISCARD_PAUSE_S
+            else MIN_DISCARD_PAUSE_S
+        )
+        self._discarded_s = now_s
+        self._token = self._token._replace(discard_ms=0)
 
     def _renew(self) -> asyncio.Future[None]:
         """Start fetching a token unless this event loop is already fetching one.

@@ -44,7 +44,7 @@ from magnetar.errors import (
 from magnetar.links.attempts import Attempts
 from magnetar.links.backoff import Backoff
 from magnetar.links.channels import Channels, is_ready
-from magnetar.links.credential_retries import CredentialRetries, header_of
+from magnetar.links.credential_retries import CredentialRetries, discard_if_refused, header_of
 from magnetar.links.known_brokers import KnownBrokers
 from magnetar.links.lookup_calls import LookupCalls, Route
 from magnetar.links.multiplexing import Lane, MultiplexedCalls, MultiplexedStream
@@ -265,7 +265,12 @@ class Connections:
         )
         self._connecting: SharedCalls[str, grpc.aio.Channel] = SharedCalls()
         self._refused_address, self._refused_until_s = "", 0.0
-        self._renewals = Renewals(clock, self._credentials, self._renew)
+        self._renewals = Renewals(
+            clock,
+            current=self._credentials,
+            call=self._renew,
+            on_failure=partial(discard_if_refused, settings.authentication),
+        )
         self._multiplexed = MultiplexedCalls(
             clock, settings.keep_alive_ms, keep_open=settings.acts_for_callers
         )
@@ -367,7 +372,8 @@ class Connections:
         unavailable.
 
         The retries give the application time to renew the credentials. If no broker has ever
-        accepted this client's credentials, the error is raised at once.
+        accepted this client's credentials, the error is raised at once. In any case, a cached token
+        that is refused is replaced once.
         """
         retries, backoff = self.credential_retries(), self.backoff()
         refusal: Exception | None = None
@@ -383,7 +389,10 @@ class Connections:
                 self._note_failure(error)
                 pause_s = backoff.next_s()
                 in_time = deadline_s is None or self.clock.monotonic_s() + pause_s < deadline_s
-                if not (self._was_accepted and in_time and retries.allow(error)):
+                may_retry = retries.replace_token(error) or (
+                    self._was_accepted and in_time and retries.allow(error)
+                )
+                if not (may_retry and in_time):
                     raise
             await self.clock.sleep(pause_s)
 
@@ -729,6 +738,8 @@ class Connections:
         )
 
     def _note_failure(self, failure: Exception) -> None:
+        if isinstance(failure, NotOwner):  # perhaps because a fallback site has refused the token
+            discard_if_refused(self.settings.authentication, failure.__cause__)
         if isinstance(failure, LinkLost | OperationTimeout | Unauthorized):
             self._last_failure = self.clock.monotonic_s(), str(failure)
 

@@ -1,10 +1,10 @@
-"""Decides how long a running operation waits for valid credentials."""
+"""Decides whether an operation is repeated with other credentials, and for how long."""
 
 from __future__ import annotations
 
 import logging
 import re
-from typing import Final
+from typing import Final, Protocol, runtime_checkable
 
 from magnetar.authentication import Authentication, AuthenticationToken
 from magnetar.errors import Unauthorized
@@ -18,8 +18,16 @@ _OUT_OF_DATE: Final = re.compile(r"the token (or certificate )?(has expired|is n
 Brokers of all releases use this text. Other authentication errors are not retried, because retrying
 a wrong password could lock the account.
 """
+_ABOUT_TOKEN: Final = re.compile(r"\b(token|credentials|jwt)\b", re.I)
+_ABOUT_PERMISSION: Final = re.compile(r"\brole ['\"]")
+"""A refused token and a missing permission have one error code, in all releases."""
 
 _log = logging.getLogger(__name__)
+
+
+@runtime_checkable
+class _Caching(Protocol):
+    def discard(self) -> None: ...
 
 
 async def header_of(authentication: Authentication | None) -> str:
@@ -44,27 +52,54 @@ def says_out_of_date(error: Exception) -> bool:
     return bool(_OUT_OF_DATE.search(str(error)))
 
 
-class CredentialRetries:
-    """Decides whether to retry an operation whose credentials are unavailable or expired.
+def discard_if_refused(authentication: Authentication | None, error: BaseException | None) -> bool:
+    """Return whether the error refuses a cached token. If so, the next call gets another one.
 
-    Retries are allowed for `timeout_s` after the first such error.
+    A token from a file or a function is not cached: each call takes the current one.
+    """
+    if (
+        isinstance(error, Unauthorized)
+        and isinstance(authentication, _Caching)
+        and _NOTE not in getattr(error, "__notes__", ())
+        and _ABOUT_TOKEN.search(str(error))
+        and not _ABOUT_PERMISSION.search(str(error))
+    ):
+        authentication.discard()
+        return True
+    return False
+
+
+class CredentialRetries:
+    """Decides whether to retry an operation that has failed because of its credentials.
+
+    A refused token is replaced once. If the credentials are unavailable or expired, retries are
+    allowed for `timeout_s` after the first such error.
     """
 
     def __init__(
         self, authentication: Authentication | None, clock: Clock, timeout_s: float
     ) -> None:
         self._fixed = isinstance(authentication, AuthenticationToken) and authentication._fixed
+        self._authentication = authentication
+        self._has_replaced = False
         self._clock = clock
         self._timeout_s = timeout_s
         self._first_s: float | None = None
         self._last_s = 0.0
 
     def succeeded(self) -> None:
-        """Reset the timeout, so that the next error may be retried for `timeout_s` again."""
-        self._first_s = None
+        """Treat the next error like the first."""
+        self._first_s, self._has_replaced = None, False
+
+    def replace_token(self, error: Exception) -> bool:
+        """Discard a cached token that the error refuses, and return whether to try once more."""
+        if not discard_if_refused(self._authentication, error) or self._has_replaced:
+            return False
+        self._has_replaced = True
+        return True
 
     def allow(self, error: Exception) -> bool:
-        """Return whether to retry after this error."""
+        """Return whether to wait for valid credentials after this error."""
         out_of_date = isinstance(error, Unauthorized) and says_out_of_date(error)
         if self._fixed or not (out_of_date or _NOTE in getattr(error, "__notes__", ())):
             return False

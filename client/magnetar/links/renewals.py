@@ -47,7 +47,7 @@ class Renewals:
     """Renews the credentials of a client's open streams.
 
     The function `current` returns the client's current credentials. The function `call` sends a
-    renewal request to a broker.
+    renewal request to a broker, and `on_failure` gets the error of one that fails.
     """
 
     def __init__(
@@ -55,7 +55,9 @@ class Renewals:
         clock: Clock,
         current: Callable[[], Awaitable[Presented]],
         call: Callable[[str, bytes, Presented], Awaitable[bytes]],
+        on_failure: Callable[[Exception], object],
     ) -> None:
+        self._on_failure = on_failure
         self._clock = clock
         self._current = current
         self._call = call
@@ -112,6 +114,7 @@ class Renewals:
         try:
             problem = await self._renew(address, at.streams)
         except Exception as error:  # including errors from the application's token function
+            self._on_failure(error)
             problem = repr(error)
         if problem and problem != at.problem and at.streams:
             _log.warning("cannot renew credentials at %s; trying again: %s", address, problem)

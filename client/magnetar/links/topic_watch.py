@@ -87,7 +87,7 @@ class WatchStream:
             await clock.sleep(COLLECT_S if self._reopening else backoff.next_s())
 
     def _may_retry(self, error: Exception) -> bool:
-        if isinstance(error, RETRYABLE):
+        if isinstance(error, RETRYABLE) or self._credential_retries.replace_token(error):
             return True
         subscribing = not self._responded and bool(self._request().pattern)
         return not subscribing and self._credential_retries.allow(error)
