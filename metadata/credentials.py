@@ -5,6 +5,7 @@ server.
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -20,6 +21,14 @@ _SUBJECT_LINE: Final = re.compile(r"certificate\s+([\w.]+=.+)")
 class Login:
     user: str
     password: str = field(repr=False)
+    file: str = field(default="", compare=False)
+
+    def read_again(self) -> Login:
+        """Return the first login that the file has now, or this one if that is no password."""
+        with suppress(InvalidArgument):
+            if self.file and isinstance(first := read_logins(self.file)[0], Login):
+                return first
+        return self
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +78,7 @@ def read_logins(path: str) -> ZooKeeperLogins:
     logins: list[Login | Subject] = []
     for number, line in enumerate(map(str.strip, text_of(Path(path)).splitlines()), 1):
         if found := _LINE.fullmatch(line):
-            logins.append(Login(*found.groups()))
+            logins.append(Login(found[1], found[2], path))
         elif found := _SUBJECT_LINE.fullmatch(line):
             logins.append(Subject(found[1]))
         elif line and not line.startswith("#"):

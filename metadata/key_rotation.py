@@ -46,7 +46,8 @@ async def following_keys(
     """Keep `keys` up to date while the `async with` block runs, and confirm each stage of a key
     rotation.
 
-    `process` names the confirming process, in the form `bookie ID` or `broker ID`.
+    `process` names the confirming process, in the form `bookie ID` or `broker ID`. A tool has
+    no name, because a rotation does not wait for it.
     """
     cluster_id = (await read_cluster(store)).cluster_id
     stale = asyncio.Event()
@@ -105,7 +106,7 @@ async def rotate_key(store: MetadataStore, new_key: bytes, clock: Clock, timeout
 
 
 async def _confirm(store: MetadataStore, record: ClusterRecord, process: str) -> None:
-    if record.next_key or record.previous_key:
+    if process and (record.next_key or record.previous_key):
         path = f"{paths.KEY_CONFIRMATIONS}/{_confirmation(record, process)}"
         with suppress(AlreadyExists):
             await create_settled(store, path, b"")

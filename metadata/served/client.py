@@ -270,6 +270,8 @@ class ServedStore:
                 self._refusal = error
                 self._ready.set()
                 return
+            if isinstance(error, Unauthorized) and self._login is not None:
+                self._login = self._login.read_again()
             if isinstance(error, SessionExpired):
                 self._session_id = NO_SESSION
                 self._enter(SessionState.LOST)

@@ -152,19 +152,21 @@ def _use_sasl(connection: Any, login: Login) -> None:
 
     ZooKeeper refuses a login by closing the connection, but it also closes connections when a
     leader election begins. So if the login has worked before, it counts as refused only after
-    several failures in a row.
+    several failures in a row. Each failure makes it read the login's file again.
     """
     submit, authenticate = connection._submit, connection._authenticate_with_sasl
     retries_left = 0
 
     def authenticate_or_retry(host: str, timeout: float) -> None:
-        nonlocal retries_left
+        nonlocal retries_left, login
+        connection.sasl_options.update(username=login.user, password=login.password)
         try:
             authenticate(host, timeout)
         except kazoo_errors.AuthFailedError as error:
             if not retries_left:
                 raise
             retries_left -= 1
+            login = login.read_again()
             raise kazoo_errors.ConnectionDropped("the login was interrupted") from error
         retries_left = LOGIN_RETRIES
 
@@ -175,11 +177,7 @@ def _use_sasl(connection: Any, login: Login) -> None:
 
     connection._authenticate_with_sasl = authenticate_or_retry
     connection._submit = submit_or_give_up
-    connection.sasl_options = {
-        "mechanism": "DIGEST-MD5",
-        "username": login.user,
-        "password": login.password,
-    }
+    connection.sasl_options = {"mechanism": "DIGEST-MD5"}
 
 
 def _acl(users: Collection[str | Subject]) -> list[Any]:

@@ -17,6 +17,7 @@ from magnetar.errors import NotSupported
 from magnetar.runtime.clock import SystemClock
 from metadata.bookies import BookieRepository
 from metadata.cluster import ClusterKeys, read_cluster
+from metadata.key_rotation import following_keys
 from metadata.minimum_level import why_too_old
 from metadata.store import MetadataStore
 from server.object_stores import ObjectStores
@@ -55,6 +56,7 @@ async def connected_to(store: MetadataStore, tls: Tls | None = None) -> AsyncIte
     clock, rng, keys = SystemClock(), random.SystemRandom(), ClusterKeys()
     async with AsyncExitStack() as stack:
         keys.update(await read_cluster(store))
+        await stack.enter_async_context(following_keys(store, keys, "", clock))
         directory = BookieRepository(store).directory()
         await directory.start()
         stack.push_async_callback(directory.stop)

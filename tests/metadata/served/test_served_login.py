@@ -15,7 +15,9 @@ from metadata.credentials import Login, read_logins
 from metadata.embedded.store import EmbeddedStore
 from metadata.served.client import MetadataServer, ServedStore
 from metadata.served.login import LoginCheck
+from metadata.store import SessionState
 from serverlib.runtime.tcp import TcpNetwork
+from tests.support.waiting import eventually
 
 OLD, NEW = Login("old", "one secret"), Login("new", "another: secret")
 
@@ -44,6 +46,27 @@ async def test_only_the_listed_logins_get_a_session() -> None:
         for refused in (None, Login(NEW.user, "wrong"), Login(OLD.user, NEW.password)):
             with pytest.raises(Unauthorized, match="--metadata-credentials"):
                 await use(address, refused)
+
+
+async def test_a_refused_login_is_read_again(tmp_path: Path) -> None:
+    (file := tmp_path / "logins").write_text(f"{OLD.user}:{OLD.password}")
+    embedded, states = EmbeddedStore.open(None), []
+    before, after = (MetadataServer(embedded, TcpNetwork(), logins=(one,)) for one in (OLD, NEW))
+    address = await before.start(Address("127.0.0.1", 0))
+    (login,) = read_logins(str(file))
+    store = await ServedStore.connect(TcpNetwork(), address, SystemClock(), 30, login)
+    store.on_session(states.append)
+    try:
+        file.write_text(f"{NEW.user}:{NEW.password}")
+        await before.stop()
+        await after.start(address)
+
+        await eventually(lambda: states[1:] and states[-1] is SessionState.CONNECTED)
+        await store.children("/")
+    finally:
+        await store.close()
+        await after.stop()
+        await embedded.close()
 
 
 async def test_clients_without_a_login_can_be_logged_first(

@@ -100,6 +100,21 @@ async def test_a_wrong_password_is_named(server: ZooKeeperServer) -> None:
         await ZooKeeperStore.connect(server.address, "/x", logins=(Login(OURS.user, "wrong"),))
 
 
+async def test_a_refused_login_is_read_again(server: ZooKeeperServer, tmp_path: Path) -> None:
+    (file := tmp_path / "logins").write_text(f"{OURS.user}:{OURS.password}")
+    (login,) = read_logins(str(file))
+    async with session(server.address, "/renewed", login) as store:
+        states, changed = States(store), Signal()
+        store.on_session(lambda _state: changed())
+        object.__setattr__(login, "password", "withdrawn")  # as if ZooKeeper had another one
+
+        store._drop_link()
+        await changed.until(lambda: states.seen.count(SessionState.CONNECTED) == 2)
+
+        await store.get("/")
+        assert SessionState.LOST not in states.seen
+
+
 async def test_a_connection_that_breaks_during_a_login_costs_no_session(
     server: ZooKeeperServer,
 ) -> None:
