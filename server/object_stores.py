@@ -19,6 +19,9 @@ from serverlib.runtime.object_store import ObjectStore
 from serverlib.runtime.s3_keys import key_source
 from serverlib.runtime.s3_store import Bucket, S3Store
 
+AWS_ROLE: Final = "aws-role"
+"""Given instead of a credentials file. Without it, no role's keys go to an endpoint."""
+
 _DETAILS: Final = ("endpoint", "region", "credentials", "trust_certs")
 _ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+]*):(.*)", re.S)
@@ -111,11 +114,13 @@ def _bucket(flag: str, location: str, details: Mapping[str, str]) -> Bucket:
     if not _REGION.fullmatch(region := details.get("region", "")):
         raise InvalidArgument(f"invalid {flag}-region {region!r}; write a name such as eu-west-1")
     endpoint = _endpoint(flag, details)
-    keys = key_source(details.get("credentials", ""), os.environ)
-    if endpoint and keys is None:
+    credentials = details.get("credentials", "")
+    keys = None if credentials == AWS_ROLE else key_source(credentials, os.environ)
+    if endpoint and keys is None and not credentials:
         raise InvalidArgument(
             f"{endpoint} needs access keys; give {flag}-credentials FILE, or set AWS_ACCESS_KEY_ID"
-            " and AWS_SECRET_ACCESS_KEY"
+            f" and AWS_SECRET_ACCESS_KEY; for an endpoint of AWS, {flag}-credentials {AWS_ROLE}"
+            " uses the role of the pod or machine"
         )
     certificates = ""
     if file := details.get("trust_certs") or os.environ.get("AWS_CA_BUNDLE"):

@@ -52,6 +52,10 @@ class MemoryObjects:
             if key.startswith(f"{folder}/"):
                 yield ObjectInfo(key, len(content))
 
+    async def folders(self, folder):
+        below = [one.key.removeprefix(f"{folder}/") async for one in self.list(folder)]
+        return {key.partition("/")[0] for key in below if "/" in key}
+
     async def delete(self, key):
         await self._request("delete")
         self.objects.pop(key, None)

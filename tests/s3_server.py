@@ -46,6 +46,12 @@ class S3Server:
     def store(self, bucket: str, prefix: str = "some/prefix") -> S3Store:
         return S3Store(Bucket(bucket, prefix, self.endpoint, keys=lambda: KEYS))
 
+    def put_foreign(self, bucket: str, key: str) -> None:
+        """Store an object whose key `S3Store` would refuse."""
+        from moto.s3.models import s3_backends
+
+        s3_backends["123456789012"]["aws"].put_object(bucket, key, b"x")
+
     def unfinished_uploads(self, bucket: str) -> int:
         return self._send("GET", f"{bucket}?uploads").count("<UploadId>")
 
@@ -73,9 +79,10 @@ def serving(app, tls=None) -> Iterator[str]:
 
 @pytest.fixture
 def no_aws_variables(monkeypatch) -> None:
-    """Keep the developer's own keys and endpoint out of a test."""
+    """Keep the developer's own keys, role and endpoint out of a test."""
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         monkeypatch.delenv(name)
+    monkeypatch.setenv("AWS_METADATA_ENDPOINT", "http://127.0.0.1:1")
 
 
 @pytest.fixture(scope="session")

@@ -75,13 +75,12 @@ class BackupRepository:
         self._timeout_s = timeout_s
 
     async def list(self, series: str = "") -> Listing:
-        """List the backups of one series, or of all, which also lists their segments.
+        """List the backups of one series, or of all.
 
         A failed read fails the listing of a series, because its numbers and deletions depend on
         each summary. The listing of all goes on, so that the other backups can be restored.
         """
-        folder = f"{FOLDER}/{series}/summaries" if series else FOLDER
-        keys = [one.key async for one in self._list(folder) if _is_summary(one.key)]
+        keys = await self._summary_keys(series)
         backups, unreadable = [], []
         failures: dict[str, ObjectStoreError] = {}
 
@@ -209,6 +208,22 @@ class BackupRepository:
         """Delete an object that no backup needs."""
         async with within(self._timeout_s, self.objects):
             await self.objects.delete(key)
+
+    async def _summary_keys(self, series: str) -> Collection[str]:
+        """List each series by itself, because other programs' keys can make a listing fail."""
+        keys: set[str] = set()
+
+        async def add(name: str) -> None:
+            listing = self._list(f"{FOLDER}/{name}/summaries")
+            keys.update([one.key async for one in listing if _is_summary(one.key)])
+
+        if series:
+            await add(series)
+        else:
+            async with within(self._timeout_s, self.objects):
+                names = await self.objects.folders(FOLDER)
+            await for_each(add, names, AT_ONCE)
+        return sorted(keys)
 
     async def _read_kept(self, summary: Summary) -> Manifest:
         try:

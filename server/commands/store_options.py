@@ -31,12 +31,12 @@ def _options(store: str, meaning: str, named: str = "") -> tuple[inspect.Paramet
 
     return (
         one("", "FOLDER|URL", meaning),
-        one("-endpoint", "URL", f"S3-compatible server of {named}, if it is not AWS."),
+        one("-endpoint", "URL", f"Server of {named}, if it is not the usual one of AWS."),
         one("-region", "NAME", f"Region of the bucket of {named}."),
         one(
             "-credentials",
             "FILE",
-            f"File with aws_access_key_id and aws_secret_access_key for {named}.",
+            f"File with aws_access_key_id and aws_secret_access_key for {named}, or aws-role.",
         ),
         one("-trust-certs", "FILE", f"Additional certificate authorities for {named}."),
     )

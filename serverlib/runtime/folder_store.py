@@ -11,7 +11,7 @@ import errno
 import os
 import stat
 import threading
-from collections.abc import AsyncIterable, AsyncIterator, Callable
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection
 from contextlib import suppress
 from functools import partial
 from io import BufferedWriter
@@ -78,6 +78,11 @@ class FolderStore:
             left += folders
             for found in files:
                 yield found
+
+    async def folders(self, folder: str) -> Collection[str]:
+        check_key(folder)
+        _, found = await self._run(f"list {folder}", partial(self._scan, folder))
+        return [key.removeprefix(f"{folder}/") for key in found]
 
     async def delete(self, key: str) -> None:
         await self._run(f"delete {key}", partial(_delete, self._root, self._path(key)))

@@ -6,7 +6,7 @@ once, because some stores ignore the conditions of a put. They also check all by
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, AsyncIterator
+from collections.abc import AsyncIterable, AsyncIterator, Collection
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -79,6 +79,9 @@ class ObjectStore(Protocol):
 
     def list(self, folder: str) -> AsyncIterator[ObjectInfo]:
         """Yield the objects whose keys begin with `folder` and a `/`, in any order."""
+
+    async def folders(self, folder: str) -> Collection[str]:
+        """Return the names of the folders directly in `folder`, without listing their objects."""
 
     async def delete(self, key: str) -> None:
         """Delete an object if it exists."""

@@ -8,19 +8,29 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import math
 import re
 import sys
 import threading
 import time
 from collections import deque
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import (
+    AsyncIterable,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterator,
+    Sequence,
+)
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final
 
 from magnetar.errors import InvalidArgument
 from serverlib.runtime.object_store import (
+    MIN_PART_BYTES,
     PARTS_IN_FLIGHT,
     ObjectInfo,
     ObjectNotFound,
@@ -53,6 +63,13 @@ ABORT_TIMEOUT_S: Final = 2.0
 """How long an interrupted put waits for the store to discard its parts."""
 EXIT_TIMEOUT_S: Final = 2.0
 """How long an exiting process waits for obstore's threads."""
+KEPT_BYTES: Final = (PARTS_IN_FLIGHT + 2) * MIN_PART_BYTES
+"""An upload in parts can begin again until it has read so much. After that, its caller repeats it.
+
+obstore repeats no part after the status 400, and has no call that sends a single part.
+"""
+ROLE_PAUSE_S: Final = 5.0
+"""The least time between two fetches of a role's keys because the store has refused them."""
 LIST_PAGE: Final = 1_000
 MAX_REASON_LENGTH: Final = 300
 
@@ -64,6 +81,11 @@ _ATTEMPTS: Final = re.compile(r"Error performing \w+ (\w+://[^/\s]+).* - (?:HTTP
 """obstore's durations are left out, so that callers can tell that an error has not changed."""
 _QUERY: Final = re.compile(r"\?\S+")
 _THROTTLED: Final = re.compile(r"429|503.*(Slow ?Down|request rate)")
+_KEYS_REFUSED: Final = re.compile(
+    r"40[013].*(ExpiredToken|InvalidToken|TokenRefreshRequired|InvalidAccessKeyId|SignatureDoesNot)"
+)
+_TIMED_OUT: Final = re.compile(r"400.*RequestTimeout")
+_UNLISTABLE: Final = re.compile(r"empty path segment|illegal character sequence")
 _WANTS_CHECKSUM: Final = re.compile(r"400.*(InvalidRequest|Content-?MD5|checksum)", re.I)
 
 
@@ -86,11 +108,10 @@ class S3Store:
     """
 
     def __init__(self, bucket: Bucket) -> None:
-        if bucket.endpoint and bucket.keys is None:
-            raise InvalidArgument(f"{bucket.endpoint} needs access keys; only AWS has roles")
         self._bucket = bucket
         self._keys = bucket.keys() if bucket.keys else None
         self._clients = {(False, False): _client(bucket, self._keys, slow=False, checksums=False)}
+        self._role_refused_s = -math.inf
         self._checksums = False
         """Object Lock needs checksums, and some stores refuse them, so a refusal decides."""
 
@@ -105,14 +126,14 @@ class S3Store:
     async def put(self, key: str, parts: AsyncIterable[bytes]) -> None:
         check_key(key)
         part_bytes = upload_part_bytes(parts.size_bytes if isinstance(parts, SizedParts) else 0)
-        source, feed, size_bytes = aiter(parts), _Feed(), 0
+        source, first, size_bytes = aiter(parts), deque[bytes](), 0
         async for part in source:
-            feed.ready.append(part)
+            first.append(part)
             if (size_bytes := size_bytes + len(part)) > part_bytes:
-                return await self._put_in_parts(key, source, feed, part_bytes)
+                return await self._put_large(key, source, _Feed(first), part_bytes)
 
         async def send(client: Client) -> None:
-            await client.put_async(key, iter(feed.ready), use_multipart=False)
+            await client.put_async(key, iter(first), use_multipart=False)
 
         with suppress(_OtherChecksums):
             return await self._send(f"write {key}", send, is_put=True)
@@ -132,15 +153,39 @@ class S3Store:
 
     async def list(self, folder: str) -> AsyncIterator[ObjectInfo]:
         check_key(folder)
+        count = 0
         async for page in self._pages(folder):
+            count += len(page)
             for found in page:
                 if found["path"] != folder:  # the empty object with which consoles show a folder
                     yield ObjectInfo(found["path"], found["size"])
+        if not 0 < count < LIST_PAGE:
+            await self._confirm_end_of_listing(folder)
+
+    async def folders(self, folder: str) -> Collection[str]:
+        check_key(folder)
+        found = await self._send(
+            f"list {folder}", lambda client: client.list_with_delimiter_async(folder)
+        )
+        if not (paths := found["common_prefixes"]):
+            await self._confirm_end_of_listing(folder)
+        return [path.rpartition("/")[2] for path in paths]
 
     async def delete(self, key: str) -> None:
         check_key(key)
         with suppress(ObjectNotFound):
             await self._send(f"delete {key}", lambda client: client.delete_async(key))
+
+    async def _confirm_end_of_listing(self, folder: str) -> None:
+        """obstore takes a web page for an empty last page. Only a bucket misses an absent key."""
+        key = f"{folder}/no-such-object"
+        with suppress(ObjectNotFound, _Forbidden):
+            await self._send(f"list {folder}", lambda client: client.get_async(key))
+            raise ObjectStoreError(
+                f"cannot list {folder} in {self.location}: the server also responds with content"
+                " for an object that does not exist; check that the endpoint is an S3 API, and not"
+                " a web console or a proxy's page"
+            )
 
     async def _pages(self, folder: str) -> AsyncIterator[Sequence[ObjectMeta]]:
         """A listing cannot change its client, so a long one begins again with slow retries."""
@@ -161,12 +206,26 @@ class S3Store:
     async def _send[Result](
         self, action: str, send: Callable[[Client], Awaitable[Result]], *, is_put: bool = False
     ) -> Result:
-        """Send one request, and repeat it slowly if the store throttles it."""
+        """Send one request, and repeat it slowly if the store may accept it later."""
         checksums = self._checksums if is_put else None
-        with suppress(StoreThrottled), self._request(action, checksums=checksums) as client:
+        with (
+            suppress(StoreThrottled, _Repeatable),
+            self._request(action, checksums=checksums) as client,
+        ):
             return await send(client)
         with self._request(action, slow=True, checksums=checksums) as client:
             return await send(client)
+
+    async def _put_large(
+        self, key: str, source: AsyncIterator[bytes], feed: _Feed, part_bytes: int
+    ) -> None:
+        try:
+            return await self._put_in_parts(key, source, feed, part_bytes)
+        except _Repeatable, _OtherChecksums:
+            if feed.kept is None:
+                raise
+        feed = _Feed(feed.kept)
+        await self._put_in_parts(key, source, feed, part_bytes)
 
     async def _put_in_parts(
         self, key: str, source: AsyncIterator[bytes], feed: _Feed, part_bytes: int
@@ -184,6 +243,7 @@ class S3Store:
             feed.end()
             await asyncio.wait([upload])
         except BaseException:
+            feed.kept = None  # the error may be one of `source`, which cannot go on then
             # obstore aborts the upload if its input fails, but not if it is cancelled.
             feed.abort()
             try:
@@ -226,11 +286,35 @@ class S3Store:
                 kind = ObjectNotFound
             elif _THROTTLED.match(reason):
                 kind = StoreThrottled
+            elif _TIMED_OUT.match(reason):
+                kind = _Repeatable
+            elif _KEYS_REFUSED.match(reason):
+                kind = _Repeatable
+                self._forget_keys_of_role()
+            elif reason.startswith("403"):
+                kind = _Forbidden
+            elif _UNLISTABLE.search(reason):
+                reason += "; rename or delete that object, or give Magnetar a prefix of its own"
             elif checksums is not None and _may_be_about_checksums(reason, were_sent=checksums):
                 kind = _OtherChecksums
                 self._checksums = not checksums
             # The cause is left out, because a response can repeat the session token.
             raise kind(f"{failed}: {reason}") from None
+
+    def _forget_keys_of_role(self) -> None:
+        """Each of obstore's clients keeps a role's keys until shortly before they expire."""
+        now_s = time.monotonic()
+        if self._bucket.keys is None and now_s - self._role_refused_s >= ROLE_PAUSE_S:
+            self._role_refused_s = now_s
+            self._clients.clear()
+
+
+class _Repeatable(ObjectStoreError):
+    """The store has waited too long for a request's bytes, or has refused its keys."""
+
+
+class _Forbidden(ObjectStoreError):
+    """A permission is missing. S3 also says this of an absent key, unless all may be listed."""
 
 
 class _PastTheEnd(ObjectStoreError):
@@ -248,11 +332,16 @@ def _may_be_about_checksums(reason: str, *, were_sent: bool) -> bool:
 class _Feed:
     """Passes parts from the task of a put to obstore, which reads them in tasks of its own."""
 
-    def __init__(self) -> None:
-        self.ready: deque[bytes] = deque()
+    def __init__(self, first: deque[bytes]) -> None:
+        self.kept: deque[bytes] | None = deque()
+        """All parts so far, while they have at most KEPT_BYTES."""
+        self._size_bytes = 0
+        self._ready: deque[bytes] = deque()
         self._ended = self._aborted = False
         self._changed = asyncio.Event()
         self._empty = asyncio.Event()
+        while first:  # so that the caller holds no part during a long upload
+            self.add(first.popleft())
 
     async def wants_more(self) -> bool:
         """Wait until obstore has taken all parts, and return whether the upload still runs."""
@@ -261,7 +350,12 @@ class _Feed:
         return not self._aborted
 
     def add(self, part: bytes) -> None:
-        self.ready.append(part)
+        self._size_bytes += len(part)
+        if self.kept is not None and self._size_bytes <= KEPT_BYTES:
+            self.kept.append(part)
+        else:
+            self.kept = None
+        self._ready.append(part)
         self._changed.set()
 
     def end(self) -> None:
@@ -278,8 +372,8 @@ class _Feed:
 
     async def __anext__(self) -> bytes:
         while not self._aborted:
-            if self.ready:
-                return self.ready.popleft()
+            if self._ready:
+                return self._ready.popleft()
             if self._ended:
                 raise StopAsyncIteration
             self._changed.clear()
@@ -298,12 +392,17 @@ def _client(bucket: Bucket, keys: S3Keys | None, *, slow: bool, checksums: bool)
         ) from None
 
     def credential() -> S3Credential:
-        assert keys is not None
+        nonlocal keys
+        assert keys is not None and bucket.keys is not None
+        if slow:
+            with suppress(InvalidArgument):  # the file is being rewritten
+                keys = bucket.keys()
         return {
             "access_key_id": keys.key_id,
             "secret_access_key": keys.secret,
             "token": keys.session_token or None,
-            "expires_at": None,
+            # An upload or a listing can outlast its keys, so each of its requests asks again.
+            "expires_at": datetime.fromtimestamp(0, UTC) if slow else None,
         }
 
     config: S3Config = {"disable_bulk_delete": True}  # which some stores lack

@@ -132,6 +132,38 @@ async def test_a_bucket_for_backups_has_its_own_keys_or_those_of_the_object_stor
     assert (await signer(s3, ObjectStores.of(options).backups))[0] == "ID"
 
 
+@pytest.mark.extended
+async def test_a_role_works_with_an_endpoint_and_its_refused_keys_are_replaced(
+    s3, tmp_path, monkeypatch
+):
+    issued = []
+
+    def instance_metadata(request, start_response):
+        start_response("200 OK", [])
+        if not request["PATH_INFO"].endswith("/broker"):
+            return [b"broker"]  # the session's token, and the role's name
+        issued.append(f"ROLE{len(issued)}")
+        keys = {"AccessKeyId": issued[-1], "SecretAccessKey": "s", "Token": "t"}
+        return [json.dumps(keys | {"Expiration": "2100-01-01T00:00:00Z"}).encode()]
+
+    monkeypatch.setattr(s3_store, "ROLE_PAUSE_S", 600)
+    refusal = "403 Forbidden", "<Error><Code>InvalidAccessKeyId</Code></Error>"
+    options = bucket_options(s3, tmp_path) | {"object_store_credentials": "aws-role"}
+    with serving(instance_metadata) as endpoint:
+        monkeypatch.setenv("AWS_METADATA_ENDPOINT", endpoint)
+        store = ObjectStores.of(options).objects
+        assert (await signer(s3, store))[0] == "ROLE0"
+
+        s3.on_request = lambda one: refusal if "ROLE0" in one["HTTP_AUTHORIZATION"] else None
+        assert (await signer(s3, store))[0] == "ROLE1"
+
+        s3.on_request = lambda _: refusal
+        for _ in range(10):
+            with pytest.raises(ObjectStoreError, match="InvalidAccessKeyId"):
+                await store.get("key", 0, 1)
+    assert len(issued) == 3  # one client for quick retries, and one for slow ones
+
+
 async def test_new_keys_in_the_file_apply_without_a_restart(s3, tmp_path):
     store = ObjectStores.of(bucket_options(s3, tmp_path)).objects
 

@@ -158,6 +158,8 @@ def test_a_bucket_is_listed_and_verified_without_showing_its_keys(s3, tmp_path):
     made = THREAD.run(back_up())
     store = [made.location, "--backup-store-endpoint", s3.endpoint]
     store += ["--backup-store-credentials", keys]
+    for key in ("postgres//dump.sql", "postgres/../a", "50% ü/\t", "notes.txt"):
+        s3.put_foreign(bucket, f"some/prefix/backups/{key}")
     for command in ("list", "verify"):
         done = offline(command, *store)
         assert done.exit_code == 0 and made.backup_id in done.stdout, done.exception

@@ -100,6 +100,7 @@ async def test_a_listing_has_the_objects_below_a_folder(store, monkeypatch):
 
     assert await listed(store, "a/1") == {"a/1/x": 5, "a/1/deep/y-2_.z": 15}
     assert await listed(store, "b") == await listed(store, "c") == {}
+    assert sorted(await store.folders("a")) == ["1", "10"] and not await store.folders("c")
 
 
 async def test_an_object_of_several_requests_keeps_the_order_of_its_parts(store):
@@ -209,8 +210,7 @@ async def test_each_kind_of_request_outlasts_throttling(s3, monkeypatch, status)
     monkeypatch.setattr(s3_store, "PARTS_IN_FLIGHT", 1)
     monkeypatch.setattr(s3_store, "LIST_PAGE", 1)
     store = s3.store(s3.new_bucket())
-    refusal = status, "<Error><Code>SlowDown</Code></Error>"
-    responses = itertools.cycle([refusal, refusal, None])
+    responses = itertools.cycle([*2 * [refusal("SlowDown", status)], None])
     s3.on_request = lambda _: next(responses)
 
     await put_bytes(store, "a/small", b"x")
@@ -236,13 +236,86 @@ async def test_checksums_are_sent_only_while_the_bucket_asks_for_them(s3):
 
     s3.on_request = object_lock
     await put_bytes(s3.store(bucket), "a/small", b"x")
-    with pytest.raises(ObjectStoreError, match="InvalidRequest"):
-        await store.put("a/large", blocks(6))  # its parts cannot be read twice
     await store.put("a/large", blocks(6))
 
     s3.on_request = lambda request: ("400 Bad Request", "") if has_checksum(request) else None
     await put_bytes(store, "a/plain", b"xy")
     assert await listed(store, "a") == {"a/plain": 2, "a/small": 1, "a/large": 6 * MIB}
+
+
+def refusal(code: str, status: str = "400 Bad Request") -> tuple[str, str]:
+    return status, f"<Error><Code>{code}</Code></Error>"
+
+
+async def test_an_upload_takes_the_keys_that_replace_its_first_ones(s3):
+    keys = [KEYS]
+    store = S3Store(Bucket(s3.new_bucket(), endpoint=s3.endpoint, keys=lambda: keys[-1]))
+
+    async def parts():
+        for number in range(27):  # too many to begin again
+            if number == 26:
+                keys.append(S3Keys("second", "secret"))
+            yield block(number)
+
+    await store.put("a", parts())
+
+    assert "Credential=second/" in s3.requests[-1]["HTTP_AUTHORIZATION"]
+
+
+@pytest.mark.parametrize("count", [1, 7])
+@pytest.mark.parametrize("code", ["RequestTimeout", "ExpiredToken"])
+async def test_a_put_is_repeated_once(s3, code, count):
+    store, refusals = s3.store(bucket := s3.new_bucket()), [refusal(code)]
+    s3.on_request = lambda one: (
+        refusals.pop() if refusals and one["REQUEST_METHOD"] == "PUT" else None
+    )
+
+    await store.put("a", blocks(count))
+
+    assert await store.get("a", 0, 8 * MIB) == b"".join(map(block, range(count)))
+    s3.on_request = lambda one: refusal(code) if one["REQUEST_METHOD"] == "PUT" else None
+    with pytest.raises(ObjectStoreError, match=code):
+        await store.put("b", blocks(count))
+    assert s3.unfinished_uploads(bucket) == 0
+
+
+async def test_an_upload_that_cannot_begin_again_stores_nothing(s3):
+    store = s3.store(s3.new_bucket())
+    s3.on_request = lambda one: (
+        refusal("RequestTimeout")
+        if "partNumber=5" in one["QUERY_STRING"] or one["PATH_INFO"].endswith("source")
+        else None
+    )
+
+    for parts in (blocks(21), blocks(6, lambda: store.get("source", 0, 1))):
+        with pytest.raises(ObjectStoreError, match="RequestTimeout"):
+            await store.put("a/b", parts)
+
+    assert await listed(store, "a") == {}
+
+
+async def test_a_web_page_is_no_listing(s3):
+    store = s3.store(s3.new_bucket())
+    s3.on_request = lambda _: ("200 OK", "<!doctype html><html><body></body></html>")
+
+    for listing in (listed(store, "a"), store.folders("a")):
+        with pytest.raises(ObjectStoreError, match="cannot list a"):
+            await listing
+
+
+async def test_a_folder_can_be_empty_where_absent_keys_are_forbidden(s3):
+    store, forbidden = s3.store(s3.new_bucket()), refusal("AccessDenied", "403 Forbidden")
+    s3.on_request = lambda one: None if one["QUERY_STRING"] else forbidden
+
+    assert await listed(store, "a") == {}
+
+
+async def test_a_key_that_cannot_be_listed_is_named_with_a_remedy(s3):
+    store = s3.store(bucket := s3.new_bucket())
+    s3.put_foreign(bucket, "some/prefix/a//b")
+
+    with pytest.raises(ObjectStoreError, match=r"a//b.*rename or delete"):
+        await listed(store, "a")
 
 
 async def test_a_cancelled_put_aborts_its_multipart_upload(s3, monkeypatch):

@@ -221,5 +221,9 @@ class SimObjects:
                 return
             after = page[-1].key
 
+    async def folders(self, folder: str) -> tuple[str, ...]:
+        below = [one.key.removeprefix(f"{folder}/") async for one in self.list(folder)]
+        return tuple(sorted({key.partition("/")[0] for key in below if "/" in key}))
+
     async def delete(self, key: str) -> None:
         await self._service.call(self._host, "delete", key)
