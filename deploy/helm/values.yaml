@@ -9,6 +9,9 @@ image:
 
 clusterDomain: cluster.local
 
+# Lets one revision of the release stop the pods of a kind although some are not ready, as in { bookie: 7 }.
+repair: {}
+
 # The address that brokers and bookies listen on. "::" is for IPv6 and dual-stack clusters.
 listenHost: 0.0.0.0
 

@@ -391,8 +391,13 @@ def test_a_zookeeper_is_alive_if_it_answers_ruok(reply: bytes, status: int, tmp_
     assert (request, probe.returncode) == (b"ruok", status)
 
 
-def upgrade(running: list[Object], values: str, folder: Path) -> list[Object]:
-    with api_server(of_kind(running, "StatefulSet"), folder) as kubeconfig:
+def upgrade(running: list[Object], values: str, folder: Path, down: str = "") -> list[Object]:
+    """Render an upgrade while all pods are ready, except for one of the role `down`."""
+    stateful_sets = of_kind(running, "StatefulSet")
+    for one in stateful_sets:
+        is_down = one["metadata"]["name"] == f"demo-{down}"
+        one["status"] = {"readyReplicas": one["spec"]["replicas"] - is_down}
+    with api_server(stateful_sets, folder) as kubeconfig:
         return render(
             values,
             "--dry-run=server",
@@ -450,6 +455,29 @@ def test_an_upgrade_can_keep_the_number_of_brokers(running, values, replicas, tm
 
     [group] = (x for x in of_kind(objects, "StatefulSet") if x["metadata"]["name"] == "demo-broker")
     assert group["spec"]["replicas"] == replicas
+
+
+@pytest.mark.parametrize(
+    ("down", "values"),
+    [
+        ("zookeeper", "image.tag=next"),
+        ("broker", "broker.options={--log-format=json}"),
+        ("bookie", "bookie.replicas=3"),
+        ("bookie", "bookie.replicas=4,image.tag=next,repair.broker=1"),
+        ("bookie", "bookie.replicas=4,image.tag=next,repair.bookie=7"),
+    ],
+)
+def test_no_server_is_stopped_while_one_of_its_kind_is_down(down, values, tmp_path) -> None:
+    with pytest.raises(AssertionError, match=f"cannot stop {down} pods .* repair.{down}=1 "):
+        upgrade(render("bookie.replicas=4"), values, tmp_path, down)
+
+
+@pytest.mark.parametrize(
+    "values",
+    ["bookie.replicas=4", "broker.options={--log-format=json}", "image.tag=next,repair.bookie=1"],
+)
+def test_a_bookie_that_is_down_allows_other_changes_and_its_repair(values, tmp_path) -> None:
+    assert upgrade(render(""), values, tmp_path, "bookie")
 
 
 def test_node_ports_need_a_known_number_of_brokers() -> None:

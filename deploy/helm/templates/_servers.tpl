@@ -1,4 +1,4 @@
-{{/* The objects of one role. The caller continues the pod's spec with its containers. */}}
+{{/* The objects of one role. Its file defines its containers. */}}
 {{- define "magnetar.statefulSet" -}}
 {{- $own := index .Values .role }}
 {{- $name := include "magnetar.name" . }}
@@ -22,7 +22,10 @@ spec:
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: { name: {{ $name }}, labels: {{ $labels }} }
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+  annotations: { magnetar/pod-checksum: {{ include "magnetar.podTemplate" . | sha256sum | quote }} }
 spec:
   serviceName: {{ $name }}
   replicas: {{ include "magnetar.replicas" . }}
@@ -39,6 +42,12 @@ spec:
         {{- end }}
   {{- end }}
   template:
+    {{- include "magnetar.podTemplate" . }}
+{{- end }}
+
+{{- define "magnetar.podTemplate" }}
+{{- $own := index .Values .role }}
+{{- $labels := include "magnetar.labels" . }}
     metadata:
       labels: {{ merge (fromYaml $labels) ($own.podLabels | default dict) | toJson }}
       {{- with $own.podAnnotations }}
@@ -46,6 +55,7 @@ spec:
       {{- end }}
     spec:
       {{- include "magnetar.pod" . }}
+      {{- include (printf "magnetar.%sContainers" .role) . }}
 {{- end }}
 
 {{/*
@@ -145,7 +155,7 @@ env:
 
 {{/*
 DNS caches must learn a pod's new address before the next pod restarts. Upgrades and node drains
-both wait for readiness, whereas only upgrades wait for minReadySeconds.
+both wait until the restarted pod is ready, whereas only upgrades wait for minReadySeconds.
 */}}
 {{- define "magnetar.readiness" -}}
 initialDelaySeconds: 30, periodSeconds: 5

@@ -5,9 +5,26 @@ Refuses an upgrade that would fail halfway or break the cluster, before any obje
 {{- define "magnetar.checkUpgrade" -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "magnetar.name" .) }}
 {{- $context := set (set (omit $) "running" .spec) "container" (first .spec.template.spec.containers) }}
+{{- $_ := set $context "statefulSet" . }}
 {{- include "magnetar.checkZookeepers" $context }}
 {{- include "magnetar.checkStorage" $context }}
 {{- include "magnetar.checkTls" $context }}
+{{- include "magnetar.checkReady" $context }}
+{{- end }}
+{{- end }}
+
+{{/*
+With parallel pods, Kubernetes replaces one even while another is down, and ignores the disruption budget.
+The override names one revision, so that --reuse-values does not keep the check off.
+*/}}
+{{- define "magnetar.checkReady" -}}
+{{- $wanted := int (include "magnetar.replicas" .) }}
+{{- $running := int .running.replicas }}
+{{- $ready := int (dig "status" "readyReplicas" 0 .statefulSet) }}
+{{- $replaces := ne (dig "metadata" "annotations" "magnetar/pod-checksum" "" .statefulSet) (include "magnetar.podTemplate" . | sha256sum) }}
+{{- $repairs := eq (int (get (.Values.repair | default dict) .role)) (int .Release.Revision) }}
+{{- if and $wanted (lt $ready $running) (or $replaces (lt $wanted $running)) (not $repairs) }}
+{{- fail (printf "cannot stop %s pods while only %d of %d are ready; wait for them, or add --set repair.%s=%d if this upgrade repairs them" .role $ready $running .role (int .Release.Revision)) }}
 {{- end }}
 {{- end }}
 

@@ -1,5 +1,8 @@
 {{- with dict "role" "bookie" "Release" .Release "Values" .Values "Chart" .Chart }}
 {{ include "magnetar.statefulSet" . }}
+{{- end }}
+
+{{- define "magnetar.bookieContainers" }}
       initContainers: {{- include "magnetar.initialize" . | nindent 8 }}
       containers:
         - name: bookie

@@ -1,4 +1,3 @@
-{{- $protocols := include "magnetar.protocols" . | fromJsonArray }}
 {{- with dict "role" "broker" "Release" .Release "Values" .Values "Chart" .Chart }}
 {{- if (.Values.brokerServiceAccount).annotations }}
 apiVersion: v1
@@ -10,6 +9,10 @@ metadata:
 ---
 {{- end }}
 {{ include "magnetar.statefulSet" . }}
+{{- end }}
+
+{{- define "magnetar.brokerContainers" }}
+{{- $protocols := include "magnetar.protocols" . | fromJsonArray }}
       initContainers: {{- include "magnetar.initialize" . | nindent 8 }}
       containers:
         - name: broker

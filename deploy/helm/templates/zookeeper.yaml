@@ -1,5 +1,8 @@
 {{- with dict "role" "zookeeper" "Release" .Release "Values" .Values "Chart" .Chart }}
 {{ include "magnetar.statefulSet" . }}
+{{- end }}
+
+{{- define "magnetar.zookeeperContainers" }}
       containers:
         - name: zookeeper
           ports: [{ name: client, containerPort: 2181 }]
