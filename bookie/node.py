@@ -33,6 +33,7 @@ from bookie.settings import BookieSettings
 from bookie.storage import BookieStorage
 from ledger.bookie_client import FramedBookieClient
 from ledger.repair.assembly import RepairParts
+from magnetar import __version__
 from magnetar.cluster_names import DEFAULT_CLUSTER
 from magnetar.errors import CorruptRecord, MetadataError
 from magnetar.ids import LedgerId
@@ -424,6 +425,7 @@ class BookieNode:
             total_bytes=self.storage.disk.total_bytes(),
             stalling_turn_ms=PROCESS_TURNS.stalling_turn_ms,
             lost_after_ms=round(self.settings.repair.lost_after_s * 1000),
+            release=__version__,
         )
         if self._admin_address is not None and self.settings.advertised is not None:
             admin = Address(self.settings.advertised.host, self._admin_address.port)

@@ -48,6 +48,8 @@ class BookieRegistration:
     """The longest turn of the bookie's event loop, while it has many long ones."""
     lost_after_ms: int = 0
     """How long it waits before it copies the entries of a bookie that is down, or 0 if unknown."""
+    release: str = ""
+    """The bookie's version. Release 0.6 does not announce it."""
 
 
 def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
@@ -63,6 +65,7 @@ def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
             "incarnation": registration.incarnation,
             "session": f"{session_id:x}",
             "level": registration.level,
+            **({"release": registration.release} if registration.release else {}),
             **_read_only_fields(registration),
             **({"limbo": True} if registration.limbo else {}),
             **({"free_bytes": registration.free_bytes} if registration.free_bytes else {}),
@@ -96,6 +99,7 @@ def decode_bookie(value: bytes) -> BookieRegistration:
         total_bytes=reader.number("total_bytes", 0),
         stalling_turn_ms=reader.number("stalling_turn_ms", 0),
         lost_after_ms=reader.number("lost_after_ms", 0),
+        release=reader.text("release", ""),
         unknown_fields=reader.rest(),
     )
 

@@ -56,6 +56,8 @@ class BrokerRegistration:
     """Whether the broker is handing its topics over to other brokers and gets no new topics."""
     unreachable_bookies: tuple[str, ...] = field(default=(), kw_only=True)
     """The registered bookies to which the broker cannot connect."""
+    release: str = field(default="", kw_only=True)
+    """The broker's version. Release 0.6 does not announce it."""
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
 
     @property
@@ -135,6 +137,7 @@ def encode_broker(registration: BrokerRegistration, session_id: int) -> bytes:
             **({"draining": True} if registration.draining else {}),
             **({"unreachable_bookies": unreachable} if unreachable else {}),
             "level": registration.level,
+            **({"release": registration.release} if registration.release else {}),
             **({"machine": registration.machine} if registration.machine else {}),
             **({"more_addresses": more} if more else {}),
             **({"listeners": listeners} if listeners else {}),
@@ -163,6 +166,7 @@ def decode_broker(value: bytes) -> BrokerRegistration:
         listeners={name: address_of(text) for name, text in reader.properties("listeners")},
         draining=reader.flag("draining"),
         unreachable_bookies=reader.texts("unreachable_bookies"),
+        release=reader.text("release", ""),
         unknown_fields=reader.rest(),
     )
 

@@ -17,6 +17,7 @@ from typing import Any, Final
 from broker.api.requests import NotServing
 from broker.cluster.ownership.ownership import Probe, ProbeResult
 from broker.settings import BrokerSettings
+from magnetar import __version__
 from magnetar.errors import MetadataError, NotFound, ResourceInUse
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
@@ -106,6 +107,7 @@ class Membership:
             more_addresses=self._more_addresses,
             listeners=self._settings.listeners,
             unreachable_bookies=self._unreachable_bookies,
+            release=__version__,
         )
         await self._wait_for_id(registration)
         await self.brokers.register(registration)

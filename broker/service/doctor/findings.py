@@ -33,6 +33,7 @@ class Code(StrEnum):
     METADATA_UNAVAILABLE = auto()
     NO_BROKER = auto()
     SERVER_TOO_OLD = auto()
+    RELEASES_DIFFER = auto()
     BROKER_UNRESPONSIVE = auto()
     SERVER_STALLING = auto()
     BOOKIE_DOWN = auto()

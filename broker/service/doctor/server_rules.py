@@ -7,6 +7,7 @@ words what to start, and its command shows the state of the servers.
 from __future__ import annotations
 
 import math
+import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -88,6 +89,7 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
             f"stop it, and start it with release {MINIMUM_RELEASE} or newer",
             _LIST_BROKERS if name.startswith("broker") else _LIST_BOOKIES,
         )
+    yield from _of_releases(servers.brokers, roster.running.values())
     if writable < servers.ack_quorum:
         yield Finding(
             CRITICAL,
@@ -106,6 +108,32 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
     yield from _of_kafka_listeners(servers.brokers)
     for bookie in servers.bookies:
         yield from _of_bookie(bookie, roster, servers.marks.get(bookie))
+
+
+def release_of(server: BrokerRegistration | BookieRegistration) -> str:
+    """Return the release that a server runs, or "" if that is unknown."""
+    return server.release or (MINIMUM_RELEASE if server.level == MINIMUM else "")
+
+
+def _of_releases(
+    brokers: Iterable[BrokerRegistration], bookies: Iterable[BookieRegistration]
+) -> Iterator[Finding]:
+    def age(release: str) -> tuple[list[int], bool, str]:
+        return [*map(int, re.findall(r"\d+", release)[:3])], "dev" not in release, release
+
+    releases = {f"broker {one.broker_id}": release_of(one) for one in brokers}
+    releases |= {f"bookie {one.bookie_id}": release_of(one) for one in bookies}
+    known = sorted({*releases.values()} - {""}, key=age)
+    for release in known[:-1]:
+        names = ", ".join(name for name, own in releases.items() if own == release)
+        yield Finding(
+            WARNING,
+            Code.RELEASES_DIFFER,
+            f"these servers run release {release}, while others run {known[-1]}: {names}",
+            "they lack its fixes, and features that need its formats stay off",
+            "finish the upgrade on their hosts",
+            magnetar("doctor"),
+        )
 
 
 def _of_protocols(brokers: Sequence[BrokerRegistration]) -> Iterator[Finding]:

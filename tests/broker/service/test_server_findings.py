@@ -32,6 +32,24 @@ def test_the_commands_for_failed_servers_need_no_particular_supervisor():
     assert all("start" in one.remedy for one in findings)
 
 
+def test_servers_that_lack_the_newest_release_are_named():
+    def problems(broker: str, *bookies: str) -> list[str]:
+        address = Address("host", 1)
+        brokers = [BrokerRegistration("a", "", address, release=broker)]
+        running = {
+            str(number): BookieRegistration(str(number), address, None, level=MINIMUM, release=one)
+            for number, one in enumerate(bookies)
+        }
+        return [one.problem for one in of_servers(Servers(brokers, [], Roster(running), None, 0))]
+
+    assert problems("0.9.0", "0.9.0") == []
+    assert problems("0.9.0", "", "0.10.0", "0.10.0.dev0", "0.9.0") == [
+        "these servers run release 0.6, while others run 0.10.0: bookie 0",
+        "these servers run release 0.9.0, while others run 0.10.0: broker a, bookie 3",
+        "these servers run release 0.10.0.dev0, while others run 0.10.0: bookie 2",
+    ]
+
+
 def test_each_server_below_the_minimum_level_is_critical():
     address, levels = Address("host", 1), {"old": MINIMUM - 1, "previous": MINIMUM}
     brokers = [BrokerRegistration(x, "", address, level=level) for x, level in levels.items()]
