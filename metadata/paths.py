@@ -45,6 +45,7 @@
     /unfinished-restore                         the backup that is being restored
     /topic-restore/LEDGER                       the last restore of a topic, and its new ledgers
     /running-backup             (ephemeral)     the backup that is being made
+    /running-upgrade            (ephemeral)     the host whose upgrade is restarting a server
     /bookies/registered/BOOKIE  (ephemeral)     a live bookie
     /bookies/cookies/BOOKIE                     the identity of a bookie's disks
     /bookies/marks/BOOKIE                       how far a bookie's log is synced; its last address
@@ -79,6 +80,7 @@ BACKUPS: Final = "/backups"
 UNFINISHED_RESTORE: Final = "/unfinished-restore"
 TOPIC_RESTORE: Final = "/topic-restore"
 RUNNING_BACKUP: Final = "/running-backup"
+RUNNING_UPGRADE: Final = "/running-upgrade"
 EVENTS: Final = "/events"
 PEERS: Final = "/peers"
 USERS: Final = "/users"
@@ -130,7 +132,7 @@ _NOT_BACKED_UP: Final = frozenset(
     path.split("/")[1]
     for path in (
         *(CLUSTER, KEY_CONFIRMATIONS, HELD_LEVEL, UPTIME, OBJECT_STORE, ZOOKEEPER_OWN),
-        *(BACKUPS, RUNNING_BACKUP, UNFINISHED_RESTORE, TOPIC_RESTORE),
+        *(BACKUPS, RUNNING_BACKUP, RUNNING_UPGRADE, UNFINISHED_RESTORE, TOPIC_RESTORE),
         *(LEDGERS, SPILLED, BOOKIES, BROKERS, REPLICATION_LAG, TENANT_USAGE, EVENTS),
     )
 )

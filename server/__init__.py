@@ -23,4 +23,5 @@ Modules, in reading order:
 - `cluster_commands`: the commands that initialize the metadata and set its ACLs
 - `local`: clusters of processes on one machine
 - `tools`: maintenance commands that need no broker
+- `upgrade`: moves the systemd units of a host to a new release
 """

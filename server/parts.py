@@ -108,22 +108,8 @@ def _broker_id(wanted: str, listen: Address) -> BrokerId:
     return BrokerId(wanted or f"{socket.gethostname()}-{suffix}")
 
 
-@asynccontextmanager
-async def _running_broker(
-    settings: Broker,
-    store: MetadataStore,
-    network: Network,
-    clock: Clock,
-    tls: Tls | None,
-    defaults: TopicPolicies | None = None,
-    bookie: AbstractAsyncContextManager[BookieNode] | None = None,
-) -> AsyncIterator[BrokerNode]:
-    """Run a broker. If `bookie` is given, also run that bookie.
-
-    The broker's HTTP port opens first, so that health checks get a response while the bookie
-    replays its log.
-    """
-    own = with_settings(
+def broker_settings(settings: Broker) -> BrokerSettings:
+    return with_settings(
         BrokerSettings(
             broker_id=_broker_id(settings.broker_id, settings.listen),
             listen=settings.listen,
@@ -147,6 +133,24 @@ async def _running_broker(
         ),
         settings.settings,
     )
+
+
+@asynccontextmanager
+async def _running_broker(
+    settings: Broker,
+    store: MetadataStore,
+    network: Network,
+    clock: Clock,
+    tls: Tls | None,
+    defaults: TopicPolicies | None = None,
+    bookie: AbstractAsyncContextManager[BookieNode] | None = None,
+) -> AsyncIterator[BrokerNode]:
+    """Run a broker. If `bookie` is given, also run that bookie.
+
+    The broker's HTTP port opens first, so that health checks get a response while the bookie
+    replays its log.
+    """
+    own = broker_settings(settings)
     if not own.limits.memory_budget_bytes:
         budget_bytes = default_memory_budget(servers=1 if bookie is None else 2)
         own = with_settings(own, {"memory_budget_bytes": budget_bytes})

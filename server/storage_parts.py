@@ -91,19 +91,23 @@ def data_folder(path: Path) -> Path:
     return path
 
 
+def saved_bookie_id(data: Path) -> str:
+    """Return the id that was generated for the bookie with this folder, or else ""."""
+    file = data / _ID_FILE
+    return file.read_text("utf-8-sig", errors="replace").strip() if file.exists() else ""
+
+
 async def _bookie_id(data: Path, disk: FileDisk, store: MetadataStore) -> BookieId:
     """Return the bookie's stored id, or generate a new id.
 
     The id is stored both in the id file and in the cookie on the bookie's disk. A damaged copy is
     restored from the intact copy.
     """
-    file = data / _ID_FILE
-    saved = file.read_text("utf-8-sig", errors="replace").strip() if file.exists() else ""
-    if saved:
+    if saved := saved_bookie_id(data):
         await repair_cookie(disk, BookieRepository(store), BookieId(saved))
     name = name_on_disk(disk) or saved or f"bookie-{secrets.token_hex(4)}"
     if name != saved:
-        write_durably(file, f"{name}\n".encode())
+        write_durably(data / _ID_FILE, f"{name}\n".encode())
     return BookieId(name)
 
 

@@ -14,7 +14,8 @@ lacks the servers' libraries. So a command imports the other server code only wh
 - `local`: `magnetar local`
 - `local_context`: the saved context of a local cluster
 - `log_tail`: prints and follows log files
-- `cluster_tools`: `fsck`, `cluster health` and `cluster decommission`
+- `cluster_tools`: `fsck`, `cluster health`, `cluster targets` and `cluster decommission`
+- `upgrade`: `magnetar cluster upgrade`
 - `ledger_tools`: `magnetar ledger`
 - `offline_tools`: `bookie scan`, `metadata export` and `import`, and two tools of `cluster`
 - `backup`: `magnetar backup`, with `status` and `cancel`

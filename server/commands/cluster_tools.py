@@ -1,4 +1,4 @@
-"""`magnetar fsck`, `cluster health` and `cluster decommission`, built on `server.tools`."""
+"""`magnetar fsck`, `cluster health`, `targets` and `decommission`, built on `server.tools`."""
 
 from __future__ import annotations
 
@@ -89,6 +89,14 @@ def health(
         for one in found.problems:
             typer.echo(f"\n{one.problem}\n  risk: {one.risk}\n  do:   {one.action}")
     raise typer.Exit(1 if found.problems else 0)
+
+
+def targets(context: typer.Context, metadata: ClusterMetadata = "") -> None:
+    """List the running servers for Prometheus, as JSON."""
+    require_libraries()
+    from server.tools.targets import scrape_targets
+
+    dump(Format.JSON, run_tool(context, scrape_targets, any_release=True))
 
 
 def fsck(
@@ -202,7 +210,8 @@ def print_report(report: Report) -> None:
 
 
 def add_cluster_tools(app: typer.Typer) -> None:
-    """Register `fsck`, `cluster health` and `cluster decommission`."""
+    """Register `fsck`, `cluster health`, `cluster decommission` and `cluster targets`."""
     app.command()(with_store(with_json_switch(fsck)))
     for tool in (health, decommission):
         cluster_commands.command()(with_credentials(with_json_switch(tool)))
+    cluster_commands.command()(with_credentials(targets))

@@ -173,6 +173,12 @@ AcceptLoss = Annotated[
         " decision is logged for audit.",
     ),
 ]
+Check = Annotated[
+    bool,
+    typer.Option(
+        "--check", hidden=True, allow_from_autoenv=False, help="Only check that it would start."
+    ),
+]
 
 cluster_commands = typer.Typer(help="Prepare, check and change a cluster.", no_args_is_help=True)
 
@@ -227,6 +233,17 @@ def _set_values(
     from server.configuration import values_of
 
     return values_of(settings_of(context, process, changes))
+
+
+def _check_start(context: typer.Context, server: Any) -> None:
+    import asyncio
+    import json
+    from dataclasses import asdict
+
+    from server.upgrade.start_check import check_start
+
+    checked = asyncio.run(check_start(server, context.params["metadata_credentials"]))
+    typer.echo(json.dumps(asdict(checked)))
 
 
 @with_options(*ACCESS_OPTIONS, SECRETS_KEY, *TLS_OPTIONS, TLS_PORT, *STORE_OPTIONS)
@@ -330,6 +347,7 @@ def bookie(
     changes: Changes = None,
     log_level: Level = LogLevel.INFO,
     log_format: LogStyle = LogFormat.TEXT,
+    check: Check = False,
 ) -> None:
     """Run a bookie, which stores messages."""
     _prepare_process(log_level, log_format)
@@ -352,7 +370,7 @@ def bookie(
         settings=_set_values(context, "bookie", changes),
         security=_security(context),
     )
-    run(lambda: serve_bookie(settings))
+    _check_start(context, settings) if check else run(lambda: serve_bookie(settings))
 
 
 @with_options(
@@ -387,6 +405,7 @@ def broker(
     changes: Changes = None,
     log_level: Level = LogLevel.INFO,
     log_format: LogStyle = LogFormat.TEXT,
+    check: Check = False,
 ) -> None:
     """Run a broker, which serves clients.
 
@@ -432,7 +451,7 @@ def broker(
         rocketmq_port=rocketmq_port,
         stores=ObjectStores.of(context.params),
     )
-    run(lambda: serve_broker(settings))
+    _check_start(context, settings) if check else run(lambda: serve_broker(settings))
 
 
 @cluster_commands.command("init")

@@ -4,6 +4,7 @@ Modules, in reading order:
 
 - `connection`: connects a command to the metadata and the bookies
 - `health`: finds problems by reading only the metadata
+- `targets`: lists the servers for Prometheus
 - `fsck`: reads and checks every copy of every ledger
 - `objects`: checks the objects of offloaded ledgers
 - `orphans`: finds and deletes ledgers that no topic uses

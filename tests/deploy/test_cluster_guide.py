@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import REPOSITORY
+from tests.deploy.guides import blocks
 from tests.deploy.machines import LIMIT_S, Machine, create_debian, install, running_machines
 from tests.deploy.stranger import REFUSED
 from tests.installation.conftest import clone
@@ -33,7 +34,7 @@ pytestmark = [
 
 __all__ = ["clone"]
 
-REQUIREMENT = '"magnetar[server] @ git+https://git.example.com/magnetar.git"'
+REQUIREMENT = re.compile(r'"magnetar\[server\] @ git\+https://git\.example\.com/[^"]+"')
 LOCAL = '"magnetar[server] @ git+file://localhost/srv/{}.git"'
 PUBLIC = {
     2181: {"ruok", "srvr"},
@@ -81,20 +82,12 @@ STOP_CLIENT = """touch /tmp/stop
 while kill -0 $(cat /tmp/client.pid) 2>/dev/null; do sleep 1; done; cat /tmp/client.log"""
 
 
-def blocks(tree: Path, page: str, heading: str = "# ") -> list[str]:
-    """Return the shell code of a page from a heading on."""
-    text = (tree / "docs/operating" / page).read_text()
-    return re.findall(r"^```sh\n(.*?)^```", text[text.index(heading) :], re.S | re.M)
-
-
 def install_by_guide(root: Path, repository: Path) -> None:
     create_debian(root)
     install(root, blocks(REPOSITORY, "installing.md", "## Python")[0])
     shutil.copytree(repository, root / "srv/magnetar.git")
     shutil.copytree(repository / "deploy/systemd", root / "tmp/systemd")
-    install(
-        root, blocks(repository, "cluster.md")[0].replace(REQUIREMENT, LOCAL.format("magnetar"))
-    )
+    install(root, REQUIREMENT.sub(LOCAL.format("magnetar"), blocks(repository, "cluster.md")[0]))
 
 
 @contextmanager
@@ -175,8 +168,7 @@ def test_the_guides_cluster_of_0_6_is_closed_and_upgraded_while_a_client_runs(
     )
     login, *rounds, protect = blocks(REPOSITORY, "access_control.md", "## Close the metadata")[:5]
     offline = '--no-index --find-links /srv/wheels "magnetar[server]"'
-    upgrade = blocks(REPOSITORY, "installing.md", "## Python")[1]
-    upgrade += blocks(REPOSITORY, "upgrading.md")[0].replace(REQUIREMENT, offline)
+    upgrade = REQUIREMENT.sub(offline, blocks(REPOSITORY, "upgrading.md")[0])
     install(older_debian, "rm -f /etc/token.key; magnetar token create-key /etc/token.key")
     with servers_and_stranger(older_debian, tmp_path) as (servers, stranger):
         first, *others = servers

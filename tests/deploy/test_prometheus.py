@@ -21,6 +21,7 @@ from server.local.processes import start, stop
 from tests.deploy.dashboards import DEPLOY, dashboard_queries
 from tests.deploy.worker import worker_on
 from tests.programs import needs
+from tests.server.commands import succeed
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs("prometheus")]
 
@@ -35,16 +36,14 @@ PULSAR_QUERIES = (
 """Of the kinds that Pulsar's dashboards make."""
 
 
-def configuration(cluster: ProcessCluster, worker_port: int) -> str:
+def configuration(cluster: ProcessCluster, worker_port: int, folder: Path) -> str:
     shipped = yaml.safe_load((DEPLOY / "prometheus/prometheus.yml").read_text())
     shipped["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
     shipped["rule_files"] = [str(DEPLOY / "prometheus" / name) for name in shipped["rule_files"]]
-    servers = [
-        [cluster.admin_ports[name] for name in names]
-        for names in (cluster.broker_names, cluster.bookie_names)
-    ]
-    for job, ports in zip(shipped["scrape_configs"], (*servers, [worker_port]), strict=True):
-        job["static_configs"] = [{"targets": [f"{LOOPBACK}:{port}" for port in ports]}]
+    servers, workers = shipped["scrape_configs"]
+    [file] = servers["file_sd_configs"][0]["files"]
+    (folder / file).write_text(succeed("cluster", "targets", "--metadata", cluster.metadata_url))
+    workers["static_configs"] = [{"targets": [f"{LOOPBACK}:{worker_port}"]}]
     return yaml.safe_dump(shipped)
 
 
@@ -93,7 +92,7 @@ async def test_every_panel_has_data_and_every_rule_evaluates(tmp_path: Path) -> 
     with ProcessCluster(
         tmp_path / "cluster", brokers=1, kafka=True, broker_options=["--set", "metrics.topics=10"]
     ) as cluster:
-        (tmp_path / "prometheus.yml").write_text(configuration(cluster, worker_port))
+        (tmp_path / "prometheus.yml").write_text(configuration(cluster, worker_port, tmp_path))
         prometheus = start(
             "prometheus",
             [
@@ -115,8 +114,14 @@ async def test_every_panel_has_data_and_every_rule_evaluates(tmp_path: Path) -> 
                 with closing(group_member(cluster)) as member:
                     assert await without_data(client, member, http, wanted) == []
                 [group] = (await ask(http, "rules"))["groups"]
+                up = (await ask(http, "query", query="count by (job) (up == 1)"))["result"]
         finally:
             stop([prometheus])
 
+    assert {one["metric"]["job"]: int(one["value"][1]) for one in up} == {
+        "magnetar-brokers": 1,
+        "magnetar-bookies": len(cluster.bookie_names),
+        "magnetar-workers": 1,
+    }
     assert {rule["health"] for rule in group["rules"]} == {"ok"}
     assert [rule["name"] for rule in group["rules"] if rule["state"] == "firing"] == []

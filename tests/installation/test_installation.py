@@ -31,7 +31,9 @@ from tests.installation.environment import INSTALLING_LIMIT_S, RUN_LIMIT_S, Envi
 README = (REPOSITORY / "README.md").read_text()
 MANUAL = (REPOSITORY / "docs/operating/installing.md").read_text()
 INSTALL_FROM_CLONE, OTHER_CLIENTS = re.findall(r'^ +pip install "?([^"\n]+)', README, re.M)
-INSTALL_SERVERS, INSTALL_CLIENT = re.findall(r'pip install "(magnetar.* @ git.+)"', MANUAL)
+INSTALL_SERVERS, INSTALL_CLIENT = re.findall(
+    r'pip install "(magnetar.* @ git.+)"', MANUAL.replace("@REVISION", "@HEAD")
+)
 HOST_IN_MANUAL = "https://git.example.com/"
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
