@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import socket
+from contextlib import suppress
 from typing import Final
 
 from magnetar.runtime.network import Address
@@ -27,6 +29,13 @@ def open_every_interface(port: int) -> socket.socket:
         backlog=BACKLOG,
         dualstack_ipv6=socket.has_dualstack_ipv6(),
     )
+
+
+def limit_receive_buffer(transport: asyncio.BaseTransport, size_bytes: int) -> None:
+    """Give a connection's socket a buffer that the kernel does not enlarge."""
+    if (own := transport.get_extra_info("socket")) is not None:
+        with suppress(OSError):  # the connection has ended
+            own.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, size_bytes)
 
 
 def open_sockets(address: Address) -> Sockets:

@@ -46,7 +46,11 @@ COPIED = (
     "server",
     "client/magnetar",
 )
-HELPERS = ("tests/client/entry/pulsar_batches.py", "tests/broker/protocols/mqtt/raw.py")
+HELPERS = (
+    "tests/client/entry/pulsar_batches.py",
+    "tests/broker/protocols/mqtt/raw.py",
+    "tests/broker/protocols/mqtt/specification.py",
+)
 
 
 def plant(mutant: Mutant, root: Path) -> str:

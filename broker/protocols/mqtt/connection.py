@@ -14,9 +14,11 @@ from broker.features.mqtt.events_pb2 import Origin
 from broker.features.mqtt.links.link import MqttLink
 from broker.features.mqtt.reasons import Reason, reason_of
 from broker.protocols.credentials import ConnectionCredentials
+from broker.protocols.mqtt.allowed_reasons import reason_in
 from broker.protocols.mqtt.fields import Properties, Property, varint_at
 from broker.protocols.mqtt.login import Accepted, log_in
 from broker.protocols.mqtt.packets import V5, Codec, Login
+from broker.protocols.mqtt.read_ahead import ReadAhead
 from broker.protocols.mqtt.websocket import WebSocket
 from broker.protocols.tcp_port import (
     OpenConnection,
@@ -39,11 +41,16 @@ from magnetar.mqtt_filters import without_share
 from metadata.brokers import MQTT
 from serverlib.runtime.cycles import free_when_unused
 from serverlib.runtime.log_throttle import LogThrottle
+from serverlib.runtime.ports import limit_receive_buffer
 from tenants.policies import MAX_MESSAGE_SIZE_BYTES
 
 MAX_CONNECT_BYTES: Final = 160 << 10
 MAX_PENDING_BYTES: Final = 512 << 10
-"""The credit for requests without a response, beyond which the socket is not read."""
+"""The credit for requests without a response, beyond which further packets wait."""
+TURN_BYTES: Final = 256 << 10
+"""What is handled between two checks of the credit. A topic alias counts as its topic."""
+FULL_SOCKET_BYTES: Final = 128 << 10
+"""The receive buffer once no more is read ahead, so that less precedes the next ping."""
 MIN_PENDING_BYTES: Final = 32 << 10
 """The credit that a connection has even if the broker's memory budget is used up."""
 UNCOUNTED_BYTES: Final = 2 << 10
@@ -80,7 +87,9 @@ class MqttConnection(asyncio.Protocol):
         self._memory_wait: asyncio.Task[None] | None = None
         self._has_turn = False
         self._link: MqttLink | None = None
-        self._ping_timer: asyncio.TimerHandle | None = None
+        self._slow_login_timer: asyncio.TimerHandle | None = None
+        self._ahead: ReadAhead | None = None
+        """Set while a client with a keep-alive has packets that must wait."""
         self._connack: Properties = {}
         self._max_packet_bytes = MAX_CONNECT_BYTES
         self._number = self._pending_bytes = self._taken_bytes = 0
@@ -88,7 +97,9 @@ class MqttConnection(asyncio.Protocol):
         """Counts `_pending_bytes` in the memory budget, but for an eighth and a little more."""
         self._silence_s = self._heard_s = 0.0
         self._is_accepted = self._is_read_paused = self._is_write_paused = self.closed = False
-        self._is_login_slow = False
+        self._is_login_slow = self._is_waiting = self._is_lost = self._is_aborted = False
+        self._has_postponed = False
+        """Whether `_received` may have whole packets for a later turn."""
         self._aliased_bytes = 0
         """What topic aliases have added to the packets of the last call of `_handle_packets`."""
         self._next_turn: asyncio.Handle | None = None
@@ -109,10 +120,16 @@ class MqttConnection(asyncio.Protocol):
     # --- the end
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report an abnormal disconnect to the session's owner, unless it was told already."""
-        self._leave(_lost())
-        self._timer.cancel()
+        """Report an abnormal disconnect, unless the packets that were read ahead may end well."""
+        self._is_lost = True
         self._unsent.clear()
+        if self.closed:
+            self._forget()
+        elif self._is_aborted or self._ahead is None or not self._has_unhandled:
+            self._leave(_lost())
+
+    def _forget(self) -> None:
+        self._timer.cancel()
         self._connections.discard(self)
         free_when_unused(self)
 
@@ -121,7 +138,8 @@ class MqttConnection(asyncio.Protocol):
         self.end(Refusal(Reason.SERVER_SHUTTING_DOWN, "the broker is stopping; use another one"))
 
     def abort(self) -> None:
-        self._transport.abort()
+        self._is_aborted = True
+        self._leave(_lost()) if self._is_lost else self._transport.abort()
 
     def end(self, error: MagnetarError) -> None:
         """Tell the client why, as far as its version allows, and close the connection."""
@@ -131,8 +149,7 @@ class MqttConnection(asyncio.Protocol):
         if _closings.should_log(f"{self._address.host} {type(error).__name__} {reason}"):
             _log.info("closing the connection of MQTT client %s: %s", self._address, error)
         if self._is_accepted:
-            if reason is Reason.SERVER_UNAVAILABLE:  # only CONNACK has this code
-                reason = Reason.SERVER_SHUTTING_DOWN
+            reason = Reason(reason_in(Event.DISCONNECT, reason))
             self._send(disconnect_event(reason, str(error)))
         elif self._logging_in is not None or reason is Reason.UNSUPPORTED_VERSION or self._is_v5:
             self._send(Event(Event.CONNACK, reason=reason, problem=str(error)))
@@ -143,6 +160,7 @@ class MqttConnection(asyncio.Protocol):
             return
         self.closed = True
         self._pending.set(0)
+        self._stop_reading_ahead()
         if self._memory_wait is not None:
             self._memory_wait.cancel()
         self._broker.connections.remove(self._entry)
@@ -153,9 +171,12 @@ class MqttConnection(asyncio.Protocol):
         self._outgoing.flush()
         if self._websocket is not None:
             self._websocket.close()
+        if self._slow_login_timer is not None:
+            self._slow_login_timer.cancel()
+        if self._is_lost:
+            self._forget()
+            return
         self._transport.close()
-        if self._ping_timer is not None:
-            self._ping_timer.cancel()
         self._timer.cancel()
         self._timer = self._loop.call_later(CLOSE_TIMEOUT_S, self.abort)
 
@@ -168,7 +189,7 @@ class MqttConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Handle the complete packets. A first byte that is a capital letter means WebSocket."""
         self._heard_s = self._loop.time()
-        if self.closed:
+        if self.closed or (self._websocket is not None and self._websocket.is_closed):
             return
         if self._websocket is None and data[:1].isupper() and self._is_new:
             self._websocket = WebSocket(self._write_now, self._broker.settings.host_names)
@@ -176,20 +197,26 @@ class MqttConnection(asyncio.Protocol):
             self._received += data if self._websocket is None else self._websocket.unwrap(data)
         except InvalidFrame as error:
             self.end(error)
-        self._handle_packets()
+        if self._ahead is None:
+            self._handle_packets()
+        else:
+            self._has_postponed = True
+            self.resume()
 
     @property
     def _is_new(self) -> bool:
         return not (self._received or self._is_accepted or self._logging_in)
 
     @property
-    def _has_postponed(self) -> bool:
-        """Whether packets wait, because a few bytes with an alias can stand for a long topic."""
-        return self._aliased_bytes >= MAX_PENDING_BYTES
+    def _has_unhandled(self) -> bool:
+        return bool(self._logging_in or self._has_postponed or self._memory_wait)
 
     def _handle_packets(self) -> None:
-        received, at = self._received, 0
-        self._aliased_bytes, self._next_turn = 0, None
+        received, at, ahead = self._received, 0, self._ahead
+        searched_bytes = counted_bytes = 0
+        if ahead is not None:
+            searched_bytes, counted_bytes = ahead.searched_bytes, ahead.account.size_bytes
+        self._aliased_bytes, self._next_turn, self._has_postponed = 0, None, False
         try:
             while not (self.closed or self._logging_in) and (found := varint_at(received, at + 1)):
                 end = found[1] + found[0]
@@ -199,21 +226,27 @@ class MqttConnection(asyncio.Protocol):
                         f"a packet has {end - at:,} bytes; the limit is {self._max_packet_bytes:,}",
                     )
                 is_large = self._pending_bytes + end - at > MIN_PENDING_BYTES
-                if is_large and self._lacks_memory(received[at]):
+                if is_large and end > counted_bytes and self._lacks_memory(received[at]):
                     break
                 if self._memory_wait is not None:
                     self._memory_wait.cancel()
                     self._memory_wait = None
-                if end > len(received) or (self._aliased_bytes and self._has_postponed):
+                if end > len(received):
+                    break
+                if at + self._aliased_bytes >= TURN_BYTES:
+                    self._has_postponed = True
                     break
                 self._has_turn = False
-                self._handle(received[at], bytes(received[found[1] : end]))
+                is_answered = end <= searched_bytes
+                self._handle(received[at], bytes(received[found[1] : end]), is_answered)
                 at = end
         except MagnetarError as error:
             self.end(error)
         del received[:at]
-        is_waiting = self._logging_in or self._has_postponed or self._memory_wait
-        if self._websocket is not None and self._websocket.is_closed and not is_waiting:
+        if ahead is not None:
+            ahead.removed(at)
+        is_at_end = self._is_lost or (self._websocket is not None and self._websocket.is_closed)
+        if is_at_end and not self._has_unhandled:
             self._leave(_lost())
         self.resume()
 
@@ -234,7 +267,9 @@ class MqttConnection(asyncio.Protocol):
         self._handle_packets()
 
     def resume(self) -> None:
-        """Pause or resume reading, according to the credit."""
+        """Let packets wait or go on, according to the credit, and pause or resume reading."""
+        if self.closed:
+            return
         must_wait = (
             (self._logging_in is not None and (bool(self._received) or not self._is_login_slow))
             or self._pending_bytes >= MAX_PENDING_BYTES
@@ -244,37 +279,48 @@ class MqttConnection(asyncio.Protocol):
         if self._has_postponed and not must_wait:
             self._next_turn = self._next_turn or self._loop.call_soon(self._handle_packets)
             must_wait = True
-        if must_wait != self._is_read_paused and not self.closed:
-            self._is_read_paused, self._heard_s = must_wait, self._loop.time()
-            self._transport.pause_reading() if must_wait else self._transport.resume_reading()
-        if self._is_read_paused and self._ping_timer is None:
-            self._start_ping_timer()
+        if must_wait != self._is_waiting:
+            self._is_waiting, self._heard_s = must_wait, self._loop.time()
+            if not must_wait:
+                self._stop_reading_ahead()
+        must_pause = must_wait and not self._read_ahead()
+        if must_pause != self._is_read_paused and not self._is_lost:
+            self._is_read_paused = must_pause
+            self._transport.pause_reading() if must_pause else self._transport.resume_reading()
+            if must_pause and self._ahead is not None:
+                limit_receive_buffer(self._transport, FULL_SOCKET_BYTES)
 
-    def _start_ping_timer(self) -> None:
-        if self._silence_s and self._is_accepted and not self.closed:
-            interval_s = self._silence_s / KEEP_ALIVE_FACTOR / 2
-            self._ping_timer = self._loop.call_later(interval_s, self._answer_unread_ping)
+    def _read_ahead(self) -> bool:
+        """Answer the pings behind the waiting packets. Return whether more may be read for that."""
+        if not (self._silence_s and self._is_accepted):
+            return False
+        if self._ahead is None:
+            topic = self._login.topic
+            account = Account(self._pending.share, topic.tenant, topic.full)
+            self._ahead = ReadAhead(self._received, account)
+        if pings := self._ahead.count_new_pings():
+            self._outgoing.write(pings * self._codec.encode(Event(Event.PINGRESP)))
+        return self._ahead.has_room
 
-    def _answer_unread_ping(self) -> None:
-        """A PINGREQ can wait behind throttled publishes until its client gives up."""
-        self._ping_timer = None
-        if self._is_read_paused:
-            self._send(Event(Event.PINGRESP))
-            self._start_ping_timer()
+    def _stop_reading_ahead(self) -> None:
+        if (ahead := self._ahead) is not None:
+            self._ahead = None
+            ahead.account.set(0)
 
-    def _handle(self, first_byte: int, body: bytes) -> None:
+    def _handle(self, first_byte: int, body: bytes, is_answered: bool) -> None:
         if self._link is None:
             if first_byte != Event.CONNECT << 4:
                 raise InvalidFrame("the first packet is not CONNECT")
             login = self._codec.decode_connect(body)
             self._logging_in = asyncio.create_task(self._log_in(login), name="MQTT login")
-            self._ping_timer = self._loop.call_later(SLOW_LOGIN_S, self._watch_for_end)
+            self._slow_login_timer = self._loop.call_later(SLOW_LOGIN_S, self._watch_for_end)
             return
         event = self._codec.decode(first_byte, body)
         aliased_bytes = self._codec.aliased_bytes
         self._aliased_bytes += aliased_bytes
         if (kind := event.kind) == Event.PINGREQ:
-            self._send(Event(Event.PINGRESP))
+            if not is_answered:
+                self._send(Event(Event.PINGRESP))
         elif kind == Event.DISCONNECT:
             self._leave(event)
         elif kind != Event.PUBLISH or self._may_publish(event):
@@ -319,7 +365,7 @@ class MqttConnection(asyncio.Protocol):
 
     def _watch_for_end(self) -> None:
         """Read again, or an abandoned CONNECT could take over its client's next connection."""
-        self._ping_timer, self._is_login_slow = None, True
+        self._slow_login_timer, self._is_login_slow = None, True
         self.resume()
 
     async def _log_in(self, login: Login) -> None:
@@ -334,6 +380,7 @@ class MqttConnection(asyncio.Protocol):
             )
             is_known = True
             max_bytes = await broker.mqtt.max_message_bytes(self._login.topic)
+            self._prepare_connack(max_bytes, login.event, has_id=has_id)
             self._admit(connect.client_id)
             link = broker.mqtt.link(self._login.topic)
             self._number, self._link = await link.add(self), link
@@ -344,14 +391,19 @@ class MqttConnection(asyncio.Protocol):
         except MagnetarError as error:
             self.end(error)
             return
-        self._max_packet_bytes = max(max_bytes - HEADER_BYTES, max_bytes // 2)
+        self._max_packet_bytes = self._connack[Property.MAXIMUM_PACKET_SIZE]
         self._silence_s = KEEP_ALIVE_FACTOR * login.keep_alive_s
-        self._connack[Property.MAXIMUM_PACKET_SIZE] = self._max_packet_bytes
-        self._connack[Property.SESSION_EXPIRY] = login.event.expiry_s
-        if not has_id:
-            self._connack[Property.ASSIGNED_CLIENT_ID] = connect.client_id
         connect.origin.CopyFrom(self._origin(login.keep_alive_s))
         link.submit(self._number, login.event)
+
+    def _prepare_connack(self, max_message_bytes: int, login: Event, *, has_id: bool) -> None:
+        """Raise Refusal if it is too large, before the login can take a session over."""
+        max_bytes = max(max_message_bytes - HEADER_BYTES, max_message_bytes // 2)
+        self._connack[Property.MAXIMUM_PACKET_SIZE] = max_bytes
+        self._connack[Property.SESSION_EXPIRY] = login.expiry_s
+        if not has_id:
+            self._connack[Property.ASSIGNED_CLIENT_ID] = login.connect.client_id
+        self._codec.check_fits("CONNACK", self._codec.encode(Event(Event.CONNACK), self._connack))
 
     def _origin(self, keep_alive_s: int) -> Origin:
         return Origin(
@@ -381,17 +433,15 @@ class MqttConnection(asyncio.Protocol):
         self._outgoing.write(self._codec.encode(event, self._connack))
         self._is_accepted, self._logging_in, self._connack = True, None, {}
         self._timer.cancel()
-        if self._ping_timer is not None:
-            self._ping_timer.cancel()
-            self._ping_timer = None
+        if self._slow_login_timer is not None:
+            self._slow_login_timer.cancel()
+            self._slow_login_timer = None
         self._handle_packets()
         if self._silence_s and not self.closed:
             self._check_keep_alive()
 
     def _check_keep_alive(self) -> None:
-        left_s = self._silence_s - (
-            0 if self._is_read_paused else self._loop.time() - self._heard_s
-        )
+        left_s = self._silence_s - (0 if self._is_waiting else self._loop.time() - self._heard_s)
         if left_s > 0:
             self._timer = self._loop.call_later(left_s, self._check_keep_alive)
         else:
@@ -419,7 +469,7 @@ class MqttConnection(asyncio.Protocol):
             self._outgoing.write(self._codec.encode(event))
         if self._memory_wait is not None:  # the next packet may now fit into the minimum credit
             self._next_turn = self._next_turn or self._loop.call_soon(self._handle_packets)
-        elif self._is_read_paused:
+        elif self._is_waiting:
             self.resume()
 
     def _deliver(self, event: Event) -> None:
@@ -463,6 +513,6 @@ class MqttConnection(asyncio.Protocol):
     def _write_now(self, data: bytes) -> None:
         if self._is_write_paused and self._transport.get_write_buffer_size() > MAX_UNREAD_BYTES:
             self.abort()
-        elif not self._transport.is_closing():
+        elif not (self._is_lost or self._transport.is_closing()):
             self._transport.write(data)
             self._unsent.count(self._pending.tenant)

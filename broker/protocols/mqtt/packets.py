@@ -10,6 +10,7 @@ from broker.features.mqtt.events import Event, Kind
 from broker.features.mqtt.events_pb2 import Connect, Filter, Message
 from broker.features.mqtt.reasons import Reason
 from broker.protocols.mqtt.aliases import BrokerAliases, ClientAliases
+from broker.protocols.mqtt.allowed_reasons import reason_in
 from broker.protocols.mqtt.fields import (
     Properties,
     Property,
@@ -183,6 +184,7 @@ class Codec:
             self._decode_reason(event, data, Property.REASON_STRING)
         elif kind in (Event.SUBSCRIBE, Event.UNSUBSCRIBE):
             self._decode_filters(event, data)
+            self.check_fits("the response", _packet(0, bytes(3 + len(event.filters))))
             if added := add_shared_filters(event):
                 self._added_filters[event.packet_id] = added
         elif kind == Event.DISCONNECT:
@@ -247,6 +249,15 @@ class Codec:
 
     # --- encoding
 
+    def check_fits(self, name: str, packet: bytes) -> None:
+        """Raise Refusal if the client does not accept a packet of this size."""
+        if len(packet) > self.max_packet_bytes:
+            raise Refusal(
+                Reason.PACKET_TOO_LARGE,
+                f"{name} has {len(packet):,} bytes, but the client's Maximum Packet Size is"
+                f" {self.max_packet_bytes:,}; raise it",
+            )
+
     def encode(self, event: Event, properties: Properties | None = None) -> bytes:
         """Encode an event. The caller must send each PUBLISH that fits into `max_packet_bytes`."""
         kind = event.kind
@@ -258,9 +269,10 @@ class Codec:
             return _packet(kind << 4, b"")
         if self.version != V5:
             return self._encode_old(event)
-        head, tail = event.packet_id.to_bytes(2) + bytes([event.reason]), b""
+        reason = reason_in(kind, event.reason)
+        head, tail = event.packet_id.to_bytes(2) + bytes([reason]), b""
         if kind == Event.CONNACK:
-            head = bytes([event.session_present, event.reason])
+            head = bytes([event.session_present, reason])
         elif kind == Event.DISCONNECT:
             head = head[2:]
         elif kind in (Event.SUBACK, Event.UNSUBACK):

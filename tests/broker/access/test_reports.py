@@ -237,12 +237,12 @@ async def test_closing_a_consumer_of_the_sdk_counts_no_failed_delivery(it):
 # --- the limits of rates and storage
 
 
-async def test_a_throttled_device_gets_ping_responses_while_its_socket_is_not_read(it):
+async def test_a_throttled_device_gets_ping_responses_while_its_publishes_wait(it):
     await limit(it, publish_rate_messages=1)
     async with device(it, keep_alive_s=1) as raw:
         for _ in range(5_000):
             raw.start_publishing("a", bytes(100), qos=0)
-        raw.writer.write(mqtt.packet(Event.PINGREQ << 4, b""))
+        raw.start_ping()
 
         async with asyncio.timeout(WAIT_S):
             await raw.response(Event.PINGRESP)

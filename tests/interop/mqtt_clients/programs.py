@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.peers.servers import mosquitto, run_tool
+from bench.peers.servers.java import download
 from server.local.commands import ROOT
 from tests.interop.go_suite.suite import compile_tests
 
@@ -34,9 +35,15 @@ def go_client() -> Path:
     return folder / "devices"
 
 
+def paho_jars() -> str:
+    names = ("org.eclipse.paho.client.mqttv3", "org.eclipse.paho.mqttv5.client")
+    return download("paho-java-1.2.5", *(f"org.eclipse.paho:{one}:1.2.5" for one in names))
+
+
 def download_all() -> None:
     """Download what is missing. This needs the network."""
     go_client()
+    paho_jars()
     mosquitto.install()
     if (BUILT / "complete").exists():
         return

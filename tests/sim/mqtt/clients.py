@@ -346,7 +346,7 @@ class Resident(Device):
                 async with asyncio.timeout(TIMEOUT_S):
                     await raw.read()
             except TimeoutError:  # its broker may have lost its power
-                raw.writer.write(packet(Event.PINGREQ << 4, b""))
+                raw.start_ping()
 
     def _check_order(self, topic: str, number: int, last: dict[str, int]) -> None:
         before, qos = last.get(topic, number - 1), int(topic[-1])

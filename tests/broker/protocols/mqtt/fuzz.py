@@ -25,7 +25,8 @@ class _Recorder(bytearray):
     write = bytearray.extend
 
 
-def random_packets(random: Random) -> bytes:
+def random_packets(random: Random) -> tuple[bytes, Raw | None]:
+    """Return the bytes, and a client that can check the responses unless they are damaged."""
     raw, choice = Raw(None, out := _Recorder(), random.choice([3, 4, 5, 5, 5])), random.choice
     will = Will(choice(TOPICS), b"will", choice([0, 0, 1]), choice([False, True]))
     out += raw.connect_packet(
@@ -39,7 +40,7 @@ def random_packets(random: Random) -> bytes:
     for _ in range(random.randrange(20)):
         packet_id, no_properties = random.randint(1, 4), b"\0" * (raw.version == 5)
         head = packet_id.to_bytes(2) + no_properties + binary(choice(FILTERS).encode())
-        match random.randrange(6):
+        match random.randrange(7):
             case 0 | 1:
                 properties = choice([{}, {"user": ["a", "1"] * 2}, {"message_expiry": 0}])
                 payload, qos = choice([b"", b"payload"]), random.randrange(3)
@@ -50,16 +51,19 @@ def random_packets(random: Random) -> bytes:
                 out += packet(0x82, head + bytes([random.randrange(3) | options]))
             case 3:
                 out += packet(0xA2, head)
+            case 4:
+                raw.start_ping()
             case _:
                 raw.send(random.randint(4, 7), packet_id)
     out += choice([b"", packet(0xE0, b"")])
+    plain = bytes(out)
     if random.random() < 0.2:
         request = events.Request("localhost", "/", subprotocols=["mqtt"])
         frame = FrameProtocol(client=True, extensions=[]).send_data(bytes(out))
         out[:] = WSConnection(ConnectionType.CLIENT).send(request) + frame
     for _ in range(choice([0, 0, 1, 3])):
         out[random.randrange(len(out))] = random.randrange(256)
-    return bytes(out)
+    return bytes(out), raw if out == plain else None
 
 
 async def fuzz(seeds) -> None:
@@ -72,9 +76,13 @@ async def fuzz(seeds) -> None:
             await witness.subscribe("the witness")
             for seed in seeds:
                 async with connected(node.mqtt_address, None) as raw:
-                    raw.writer.write(random_packets(Random(seed)))
+                    data, checking = random_packets(Random(seed))
+                    raw.writer.write(data)
+                    if checking is not None:
+                        checking.reader = raw.reader
                     with suppress(ConnectionError, TimeoutError):
-                        await asyncio.wait_for(raw.reader.read(), 0.02)
+                        reading = checking.closed() if checking else raw.reader.read()
+                        await asyncio.wait_for(reading, 0.02)
                 await witness.publish("the witness", b"a")
                 assert await witness.payloads() == [b"a"], seed
                 assert not errors, f"seed {seed}: {errors[0]}"

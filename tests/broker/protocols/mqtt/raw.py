@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import NamedTuple
 
 from broker.features.mqtt.events import Event
@@ -16,6 +17,7 @@ from broker.protocols.mqtt.fields import (
     varint_at,
 )
 from magnetar.varint import varint
+from tests.broker.protocols.mqtt.specification import Referee
 
 WAIT_S = 60
 _BYTE_PROPERTIES = (0x24, 0x25, 0x28, 0x29, 0x2A)
@@ -77,6 +79,7 @@ class Raw:
         self.session_present, self.properties = False, {}
         self._received = bytearray()
         self._last_packet_id = 0
+        self.referee = Referee(version)
 
     def _properties(self, values: dict) -> bytes:
         data = encode_properties({Property[name.upper()]: one for name, one in values.items()})
@@ -98,26 +101,34 @@ class Raw:
         first_byte, data = received[0], Reader(bytes(received[found[1] : sum(found)]))
         del received[: sum(found)]
         kind, is_v5 = first_byte >> 4, self.version == 5
+        check = partial(self.referee.check, first_byte, sum(found))
         if kind == Event.PUBLISH:
             topic, qos = data.text(), first_byte >> 1 & 3
             packet_id = data.number(2) if qos else 0
             properties = read_properties(data) if is_v5 else {}
+            check([], properties)
             flags = bool(first_byte & 1), bool(first_byte & 8)
             self.messages.append(Message(topic, data.rest(), qos, *flags, packet_id, properties))
         elif kind in (Event.CONNACK, Event.DISCONNECT):
             self.session_present = kind == Event.CONNACK and bool(data.number(1))
             reason = data.number(1) if data else 0
+            if kind == Event.CONNACK and not data:  # it has not read the client's version
+                self.referee.version = min(self.version, 4)
             self.properties = read_properties(data) if data else {}
+            check([reason], self.properties)
             if reason or kind == Event.DISCONNECT:
                 raise Closed(reason, self.properties.get("reason_string", ""))
             self.responses[kind, 0] = []
         else:
             packet_id = data.number(2) if data else 0
             if kind in (Event.SUBACK, Event.UNSUBACK):
-                is_v5 and read_properties(data)
-                self.responses[kind, packet_id] = [*data.rest()]
+                properties = read_properties(data) if is_v5 else {}
+                reasons = self.responses[kind, packet_id] = [*data.rest()]
             else:
-                self.responses[kind, packet_id] = [data.number(1) if data else 0]
+                reasons = [data.number(1)] if data else []
+                properties = read_properties(data) if data else {}
+                self.responses[kind, packet_id] = reasons or [0]
+            check(reasons, properties)
 
     async def until(self, condition) -> None:
         async with asyncio.timeout(WAIT_S):
@@ -147,6 +158,7 @@ class Raw:
         is_bridge=False,
         **more,
     ) -> bytes:
+        self.referee.asked = more
         flags, tail = clean << 1 | bool(user) << 7 | bool(password) << 6, binary(client_id.encode())
         if will is not None:
             flags |= 4 | will.qos << 3 | will.retain << 5
@@ -216,6 +228,14 @@ class Raw:
 
     async def payloads(self, count: int = 1) -> list[bytes]:
         return [one.payload for one in await self.receive(count)]
+
+    async def ping(self) -> None:
+        self.start_ping()
+        await self.response(Event.PINGRESP)
+
+    def start_ping(self) -> None:
+        self.referee.pings += 1
+        self.writer.write(packet(Event.PINGREQ << 4, b""))
 
     async def sync(self) -> None:
         """Wait until the server has handled, and stored, all that was sent."""

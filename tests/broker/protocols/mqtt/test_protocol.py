@@ -328,8 +328,7 @@ async def test_sessions_and_messages_expire(client, t):
 async def test_a_silent_client_is_disconnected(client, t):
     watcher, silent = await client(), await client(keep_alive_s=1, will=Will(t, b"silent"))
     await watcher.subscribe(t)
-    silent.writer.write(packet(0xC0, b""))
-    await silent.response(Event.PINGRESP)
+    await silent.ping()
 
     assert await watcher.payloads() == [b"silent"]
 
