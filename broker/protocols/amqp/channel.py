@@ -88,6 +88,7 @@ class Channel:
             self.close()
             ids = method.ids if method else (0, 0)
             self._client.send(self._number, Method.CHANNEL_CLOSE, code, text, *ids)
+            self._client.failed_channels.add(self._number)
 
     async def finish(self) -> None:
         """Wait until the channel's publishes and acknowledgements are durable."""

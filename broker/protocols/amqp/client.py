@@ -50,6 +50,10 @@ class Client:
         self.client_properties: Table = {}
         self.max_frame_bytes = MIN_FRAME_BYTES
         self.max_channels = self.heartbeat_s = self.max_message_bytes = 0
+        self.expects_reasons = False
+        """Whether `connection.close` may be sent. Before that, only the socket is closed."""
+        self.failed_channels: set[int] = set()
+        """The channels that the broker has closed, and that the client has not opened again."""
         self.exclusive_queues: dict[str, None] = {}
         self.pending_bytes = 0
         """The size of the messages that are being stored."""
@@ -101,8 +105,12 @@ class Client:
             self.unsent.count(self.connection.tenant)
 
     def send(self, channel: int, method: Method, *values: Any) -> None:
-        """Write a method frame. `values` are the method's fields, in their order."""
-        self.write(method_frame(channel, method, *values))
+        """Write a method frame. `values` are the method's fields, in their order.
+
+        A request that was in progress when its channel failed gets no response.
+        """
+        if channel not in self.failed_channels or method is Method.CHANNEL_CLOSE_OK:
+            self.write(method_frame(channel, method, *values))
 
     def send_message(self, channel: int, message: Message, method: Method, *values: Any) -> None:
         """Write a method frame, followed by the message's header and body frames."""

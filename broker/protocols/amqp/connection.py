@@ -212,6 +212,8 @@ class AmqpConnection(asyncio.Protocol):
         client, (code, text) = self._client, described(error)
         if _closings.should_log(client.address.host):
             _log.info("closing the connection of AMQP client %s: %s", client.address, error)
+        if not client.expects_reasons:
+            return
         with suppress(TimeoutError, MagnetarError):  # so that the client gets its confirms
             async with asyncio.timeout(CLOSE_TIMEOUT_S / 3):
                 for channel in [*self._channels.values()]:
@@ -348,6 +350,7 @@ class AmqpConnection(asyncio.Protocol):
                     " amqp.max_channels)",
                 )
             case Method.CHANNEL_OPEN:
+                client.failed_channels.discard(number)
                 self._channels[number] = Channel(client, number)
                 client.send(number, Method.CHANNEL_OPEN_OK, b"")
             case Method.CHANNEL_CLOSE if channel is not None:

@@ -45,6 +45,7 @@ async def shake_hands(
     client.send(0, Method.CONNECTION_START, 0, 9, encode_table(properties), MECHANISMS, b"en_US")
     given, mechanism, response, _locale = await expect(Method.CONNECTION_START_OK)
     client.client_properties = about = decode_table(given)
+    client.expects_reasons = client.supports("authentication_failure_close")
     client.connection.describe_client(*map(about.get, ("product", "version", "connection_name")))
     client.user, header = _credentials(mechanism, response)
     # A plain name may mean a user of the virtual host's tenant, which the client names last.
@@ -56,7 +57,7 @@ async def shake_hands(
     if not needs_host:
         await _log_in(client, header)
 
-    limits = client.limits
+    limits, client.expects_reasons = client.limits, True
     client.send(0, Method.CONNECTION_TUNE, limits.max_channels, MAX_FRAME_BYTES, limits.heartbeat_s)
     channels, frame_bytes, client.heartbeat_s = await expect(Method.CONNECTION_TUNE_OK)
     if 0 < frame_bytes < MIN_FRAME_BYTES or frame_bytes > MAX_FRAME_BYTES:

@@ -90,7 +90,7 @@ async def fuzz(seeds) -> None:
                     raw.writer.write(b"".join(random_frames(random) for _ in range(12)))
                     raw.send(Method.CONNECTION_CLOSE, 200, "", 0, 0)
                     with suppress(ConnectionError, TimeoutError):  # it may wait for a frame's rest
-                        await asyncio.wait_for(raw.reader.read(), 0.3)
+                        await asyncio.wait_for(raw.read_to_end(), 0.3)
                 await witness.publish("witness", b"a")
                 assert await witness.drained("witness") == [b"a"], seed
                 assert not errors, f"seed {seed}: {errors[0]}"

@@ -14,7 +14,8 @@ from broker.protocols.amqp.methods import Method
 
 WAIT_S = 60
 FRAME_BYTES = 131_072
-CAPABILITIES = {"capabilities": {"consumer_cancel_notify": True, "connection.blocked": True}}
+ANNOUNCED = "authentication_failure_close", "connection.blocked", "consumer_cancel_notify"
+CAPABILITIES = {"capabilities": dict.fromkeys(ANNOUNCED, True)}
 
 
 class Closed(Exception):
@@ -31,6 +32,27 @@ class Delivery(NamedTuple):
         return self.message.body
 
 
+class Referee:
+    """Checks that each method from the broker is allowed in the state of its channel."""
+
+    def __init__(self) -> None:
+        self._channels: set[int] = set()
+        self._last: Method | None = None
+
+    def check(self, channel: int, method: Method) -> None:
+        last, self._last = self._last, method
+        assert (last is None) == (method is Method.CONNECTION_START), method
+        assert last is not Method.CONNECTION_CLOSE_OK, method
+        assert last is not Method.CONNECTION_CLOSE or method is Method.CONNECTION_CLOSE_OK, method
+        assert method.name.startswith("CONNECTION") == (channel == 0), method
+        if method is Method.CHANNEL_OPEN_OK:
+            self._channels.add(channel)
+        if channel and method is not Method.CHANNEL_CLOSE_OK:
+            assert channel in self._channels, f"{method.name} on a closed channel"
+        if method in (Method.CHANNEL_CLOSE, Method.CHANNEL_CLOSE_OK):
+            self._channels.discard(channel)
+
+
 class Raw:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
@@ -39,14 +61,25 @@ class Raw:
         self.published = self.answered = 0
         self.answered_early: set[int] = set()
         self.refused: list[int] = []
+        self._referee = Referee()
 
     def send(self, method: Method, *values) -> None:
         channel = method.ids[0] != Method.CONNECTION_OPEN.ids[0]
         self.writer.write(methods.method_frame(channel, method, *values))
 
     async def _frame(self) -> tuple[int, bytes]:
-        kind, _, size = methods.FRAME_HEADER.unpack(await self.reader.readexactly(7))
-        return kind, (await self.reader.readexactly(size + 1))[:-1]
+        kind, channel, size = methods.FRAME_HEADER.unpack(await self.reader.readexactly(7))
+        assert size + 8 <= FRAME_BYTES
+        payload = (await self.reader.readexactly(size + 1))[:-1]
+        if kind == methods.METHOD:
+            self._referee.check(channel, methods.decode_method(payload)[0])
+        return kind, payload
+
+    async def read_to_end(self) -> None:
+        """Check the frames until the broker closes the socket, and respond to none."""
+        with suppress(asyncio.IncompleteReadError):
+            while True:
+                await self._frame()
 
     async def _message(self, exchange: str, key: str) -> Message:
         size, properties = methods.decode_content_header((await self._frame())[1])
