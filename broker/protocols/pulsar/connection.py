@@ -153,6 +153,8 @@ class PulsarConnection(asyncio.Protocol):
                 "topic_watch_reconciliation": True,
             },
         )
+        if request.features.auth_refresh:
+            client.spawn(self._login.challenge())
 
     async def _refresh(self, response: pb.AuthExchange) -> None:
         try:

@@ -499,7 +499,8 @@ class Consumer:
             return
         elif event in (ConsumerEvent.BECAME_ACTIVE, ConsumerEvent.STANDS_BY):
             is_active = event is ConsumerEvent.BECAME_ACTIVE
-            self._client.send("active_changed", consumer_id=self.id, is_active=is_active)
+            if self._request.type == SubscriptionKind.FAILOVER:
+                self._client.send("active_changed", consumer_id=self.id, is_active=is_active)
         elif event is ConsumerEvent.END_OF_TOPIC and not self._client.is_go_client:
             self._client.send("end_of_topic", consumer_id=self.id)
         elif isinstance(event, Repositioned):

@@ -33,8 +33,6 @@ class ConnectionLogin(ConnectionCredentials):
             )
         self._method = text(request.auth_method)
         await self.log_in(self._header(request.auth_data))
-        if request.features.auth_refresh and self.principal.ends_ms is not None:
-            self._client.spawn(self._challenge())
 
     async def refresh(self, response: pb.AuthExchange) -> None:
         """Replace the credentials. Raises Unauthorized unless they give the same roles."""
@@ -45,8 +43,8 @@ class ConnectionLogin(ConnectionCredentials):
             return f"Basic {b64encode(data).decode()}"
         return f"Bearer {data.decode('latin-1')}" if data and self._method != "tls" else ""
 
-    async def _challenge(self) -> None:
-        """Ask ever more often, since a client may answer with its old credentials until late."""
+    async def challenge(self) -> None:
+        """Ask for new credentials ever more often, since a client may answer with its old ones."""
         clock = self._client.broker.clock
         while self.principal.ends_ms is not None:
             left_s = (self.principal.ends_ms - clock.wall_ms()) / 1000

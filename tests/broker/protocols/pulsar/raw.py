@@ -13,6 +13,7 @@ from magnetar.entry import EntryView, pulsar
 from tests.client.entry.pulsar_batches import framed, single
 
 WAIT_S = 30
+FAILOVER = 2
 
 
 class Refused(Exception):
@@ -28,9 +29,22 @@ class RawClient:
         self._frames.max_frame_bytes = 1 << 30
         self.unread: deque[tuple] = deque()
         self._ids = count(1)
+        self._is_connected = self._may_be_challenged = False
+        self._failover_ids: set[int] = set()
 
     def send(self, name: str, batch: bytes = b"", **fields) -> None:
+        self._may_be_challenged |= fields.get("features", {}).get("auth_refresh", False)
+        if name == "subscribe" and fields.get("type") == FAILOVER:
+            self._failover_ids.add(fields["consumer_id"])
         self.writer.write(encode(name, len(batch), **fields) + batch)
+
+    def _check(self, name: str, body) -> None:
+        """Assert that the protocol allows the broker to send this command now."""
+        if name not in ("error", "pong"):
+            assert (name == "connected") != self._is_connected, f"{name} does not fit the login"
+            self._is_connected = True
+        assert name != "auth_challenge" or self._may_be_challenged
+        assert name != "active_changed" or body.consumer_id in self._failover_ids
 
     async def next(self, *names: str) -> tuple:
         """Return the first command with one of these names. Raises EOFError."""
@@ -46,7 +60,9 @@ class RawClient:
                     received = b""
                 if not received:
                     raise EOFError
-                self.unread.extend(self._frames.feed(received))
+                for command in self._frames.feed(received):
+                    self._check(*command[:2])
+                    self.unread.append(command)
 
     async def expect(self, name: str):
         """Return the body of the next such command, or raise Refused for an error."""
