@@ -65,6 +65,9 @@ _FIRST_VERSIONS: Final = {
     FIRST_PENDING_UPLOAD: 11,
 }
 """The version of ListOffsets that introduced each special timestamp."""
+STORAGE_ERROR_VERSION: Final = 6
+ZSTD_VERSION: Final = 10
+"""An older Fetch gets such batches without their compression."""
 READ_COMMITTED: Final = 1
 _UNOPENED: Final = FetchedPartition()
 
@@ -136,11 +139,13 @@ class Fetch:
     def __init__(
         self,
         request: FetchRequest,
+        version: int,
         max_bytes: int,
         ready: Ready,
         cold_reads: ColdReads[Key],
         memory: Account,
     ) -> None:
+        self._version = version
         self._memory = memory
         self._cold_reads = cold_reads
         self._min_bytes = request.min_bytes
@@ -189,6 +194,11 @@ class Fetch:
             read.result.records = b"".join(read.parts)
             if timeout.expired() and read.result.high_watermark < 0 and not read.result.error:
                 read.result.error = Code.KAFKA_STORAGE_ERROR
+            if (
+                read.result.error == Code.KAFKA_STORAGE_ERROR
+                and self._version < STORAGE_ERROR_VERSION
+            ):
+                read.result.error = Code.NOT_LEADER_OR_FOLLOWER
 
     @property
     def _is_complete(self) -> bool:
@@ -243,7 +253,7 @@ class Fetch:
         has_append_times = configs.produce_rules(read.fetcher.policies).has_append_times
         for fetched in entries:
             try:
-                parts = batch_of(fetched, has_append_times)
+                parts = batch_of(fetched, has_append_times, self._version >= ZSTD_VERSION)
             except InvalidFrame:
                 if last is None:
                     raise
@@ -358,7 +368,8 @@ class Fetches:
         plan = await self._plan(request, ready)
         reads = [read for _, partitions in plan for read in partitions if isinstance(read, Read)]
         memory = Account(client.broker.memory.deliveries, client.namespace.tenant)
-        fetch = Fetch(request, client.limits.max_fetch_bytes, ready, client.cold_reads, memory)
+        max_bytes = client.limits.max_fetch_bytes
+        fetch = Fetch(request, client.header.version, max_bytes, ready, client.cold_reads, memory)
         fetch.has_error = len(reads) < sum(len(partitions) for _, partitions in plan)
         if client.cold_reads:
             client.cold_reads.keep_only({read.key for read in reads})

@@ -15,6 +15,7 @@ from magnetar.varint import varint
 
 _START: Final = struct.Struct(">qii")
 _NO_EPOCH: Final = -1
+_ZSTD: Final = 4
 _COMMIT: Final = struct.pack(">hh", 0, 1)
 """The key of a control record: its version and its type."""
 _WITH_HEADERS: Final = Flag.PROPERTIES | Flag.HEADERS | Flag.TAGS | Flag.ORDERING_KEYS
@@ -22,14 +23,20 @@ _NULL: Final = (NULL_PROPERTY.encode(), b"true")
 _SMALL: Final = [varint(number << 1) for number in range(1 << 13)]
 
 
-def batch_of(fetched: Fetched, has_append_times: bool = False) -> Sequence[bytes | memoryview]:
+def batch_of(
+    fetched: Fetched, has_append_times: bool = False, reads_zstd: bool = True
+) -> Sequence[bytes | memoryview]:
     """Return the parts of an entry's batch. Raises InvalidFrame if the entry cannot be decoded.
 
     The batch ends at the entry's last offset, so a consumer passes those that compaction or an
     abort has removed. It therefore needs no list of aborted transactions.
     """
     offsets = fetched.offsets
-    if (whole := fetched.whole_batch()) and (batch := kafka_part(*whole)) is not None:
+    if (
+        (whole := fetched.whole_batch())
+        and (batch := kafka_part(*whole)) is not None
+        and (reads_zstd or kafka.header_of(batch).attributes & kafka.COMPRESSION != _ZSTD)
+    ):
         # The checksum covers none of the three fields.
         start = _START.pack(offsets.start, len(batch) - kafka.SIZE_FROM, _NO_EPOCH)
         return start, batch[_START.size :]

@@ -6,6 +6,7 @@ import asyncio
 from random import Random
 
 import pytest
+import zstandard
 from kafka.record import MemoryRecords
 
 import magnetar
@@ -16,6 +17,8 @@ from broker.protocols.kafka.messages import topics
 from broker.protocols.kafka.outbound import batch_of
 from broker.topic.state.offset_state import MAX_MARKS, OffsetState
 from ledger.writer_handle import LedgerWriterHandle
+from magnetar.entry import kafka
+from magnetar.errors import LedgerError
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
 from tests.sim.kafka import wire
@@ -110,6 +113,35 @@ async def test_a_deposed_owner_does_not_call_an_offset_out_of_range(
         await there.produce("t", batch(b"b"))
 
         assert (await raw.fetch("t", 2)).error in (6, Code.KAFKA_STORAGE_ERROR)
+
+
+@pytest.mark.parametrize(("version", "compression"), [(9, 0), (10, 4)])
+async def test_only_a_fetch_that_knows_zstd_gets_it(raw, version, compression):
+    sent = [(7, b"k", b"a" * 99, [(b"h", b"1"), (b"h", None)]), (5, None, None, [])]
+    await raw.produce("t", batch(*sent, compress=zstandard.compress, attributes=4))
+
+    [found] = (await raw.call(wire.fetch("t", [0]), version)).topics[0].partitions
+
+    assert kafka.header_of(found.records).attributes & kafka.COMPRESSION == compression
+    assert [
+        (x.timestamp, x.key, x.value, x.headers) for x in read_by_kafka_python(found.records)
+    ] == [
+        (7, b"k", b"a" * 99, [("h", b"1"), ("h", None)]),
+        (5, None, None, []),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("version", "code"), [(5, Code.NOT_LEADER_OR_FOLLOWER), (6, Code.KAFKA_STORAGE_ERROR)]
+)
+async def test_only_a_fetch_that_knows_the_storage_error_gets_it(raw, monkeypatch, version, code):
+    async def fail(*_):
+        raise LedgerError("no bookie responds")
+
+    await raw.produce("t", batch(b"a"))
+    monkeypatch.setattr(fetch.Fetcher, "read", fail)
+
+    assert (await raw.call(wire.fetch("t", [0]), version)).topics[0].partitions[0].error == code
 
 
 async def test_the_messages_of_the_sdk_are_converted(raw, sdk):
