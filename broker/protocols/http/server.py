@@ -15,6 +15,7 @@
 
 from __future__ import annotations
 
+from http import HTTPStatus
 from typing import Final
 
 from aiohttp import web
@@ -37,6 +38,12 @@ from metadata.cluster import ClusterKeys
 from serverlib.http_server import admin_runner, open_admin_port
 from serverlib.operator_pages import add_operator_pages
 from serverlib.runtime.tls import Tls
+
+
+async def _add_allow(_request: web.Request, response: web.StreamResponse) -> None:
+    """Give each 405 the header that HTTP demands. It is empty if a route refuses its own method."""
+    if response.status == HTTPStatus.METHOD_NOT_ALLOWED:
+        response.headers.setdefault("Allow", "")
 
 
 class BrokerHttp:
@@ -78,7 +85,7 @@ class BrokerHttp:
                 needs_login=settings.access.is_enforced,
             )
         )
-        application.on_response_prepare.append(add_challenges)
+        application.on_response_prepare.extend((add_challenges, _add_allow))
         self._rest = RestApi(lambda: self._context)
         self._rest.add_to(application)
         add_operator_pages(

@@ -6,6 +6,8 @@ from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Final
 
+from aiohttp import web
+
 from broker.api.requests import CredentialsEnded, NotPermitted
 from broker.service.gateway.values import Overloaded, PartlyStored
 from magnetar.errors import (
@@ -47,6 +49,13 @@ MESSAGING_STATUSES: Final = (
     ((NotSupported,), HTTPStatus.PRECONDITION_FAILED),
 )
 """The status codes that differ from `STATUSES` for publishing and consuming."""
+
+
+def allow_header(error: Exception) -> dict[str, str]:
+    """Return the header `Allow` for a response, if the error names the methods of its path."""
+    if isinstance(error, web.HTTPMethodNotAllowed):
+        return {"Allow": ", ".join(sorted(error.allowed_methods))}
+    return {}
 
 
 def status_of(

@@ -19,6 +19,7 @@ from broker.protocols.http.rabbitmq.bodies import read_object
 from broker.protocols.http.rabbitmq.listing import InvalidPage, PageOutOfRange
 from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route
 from broker.protocols.http.rabbitmq.routes import ROUTES, UNSUPPORTED
+from broker.protocols.http.statuses import allow_header
 from broker.service.administration.definitions.values import namespace_of
 from broker.service.administration.requests import AuditEntry
 from broker.service.health import BrokerHealth
@@ -70,7 +71,9 @@ async def respond(
         result = await _result(request, context, health)
     except Exception as error:
         status, name, reason = _refusal(error)
-        return web.json_response({"error": name, "reason": shortened(reason)}, status=status)
+        return web.json_response(
+            {"error": name, "reason": shortened(reason)}, status=status, headers=allow_header(error)
+        )
     if not isinstance(result, Reply):
         result = Reply(HTTPStatus.NO_CONTENT if result is None else HTTPStatus.OK, result)
     headers = {"Location": result.location} if result.location else None

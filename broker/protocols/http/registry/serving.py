@@ -16,6 +16,7 @@ from broker.protocols.handler import HandlerContext
 from broker.protocols.http.credentials import REGISTRY, principal_of
 from broker.protocols.http.registry.call import Call, parsed_body
 from broker.protocols.http.registry.routes import ROUTES, Route, Text
+from broker.protocols.http.statuses import allow_header
 from broker.schemas.confluent.errors import Code, Missing, Refused
 from broker.schemas.confluent.names import checked_subject, resource_of
 from broker.service.administration import operations as ops
@@ -54,7 +55,9 @@ async def respond(request: web.Request, context: HandlerContext | None) -> web.R
     except Exception as error:
         code, message = _refusal(error)
         body = {"error_code": code, "message": shortened(message)}
-        return web.json_response(body, status=int(str(code)[:3]), content_type=MEDIA_TYPE)
+        return web.json_response(
+            body, status=int(str(code)[:3]), headers=allow_header(error), content_type=MEDIA_TYPE
+        )
     text = result.text if isinstance(result, Text) else json.dumps(result)
     return web.Response(body=text.encode(), content_type=MEDIA_TYPE)
 
@@ -105,9 +108,10 @@ def _route_of(request: web.Request) -> tuple[Route, dict[str, str]]:
                 return route, {name[1:-1]: one for name, one in pairs if name[0] == "{"}
             allowed.append(route.method)
     if allowed:
-        raise Refused(
-            Code.METHOD_NOT_ALLOWED,
-            f"{request.method} is not allowed on this path; use {', '.join(allowed)}",
+        raise web.HTTPMethodNotAllowed(
+            request.method,
+            allowed,
+            text=f"{request.method} is not allowed on this path; use {', '.join(allowed)}",
         )
     raise Missing(
         Code.NOT_FOUND, f"there is no such path; the registry is at {REGISTRY}TENANT/NAMESPACE"
