@@ -27,7 +27,7 @@ from magnetar.runtime.network import Address
 from magnetar.tokens import Key
 from server.local.commands import magnetar, tree_environment
 from server.local.process_cluster import ProcessCluster
-from tests.broker.protocols.mqtt.raw import PERSISTENT, Raw, Will, connected, packet
+from tests.broker.protocols.mqtt.raw import PERSISTENT, Raw, Will, connected
 
 QUICK_SHARE: Final = 100
 DEVICES: Final = 10_000
@@ -41,7 +41,6 @@ KEEP_ALIVE_S: Final = 60
 IDLE_S: Final = 2 * KEEP_ALIVE_S
 ITERATIONS: Final = 4_096
 """With SHA-512, these cost at least as much as the SCRAM-SHA-256 hash of a created user."""
-PINGREQ: Final = 0xC0
 
 
 def _allow_many_sockets() -> None:
@@ -127,7 +126,7 @@ async def _log_in_and_idle(
             due_s = began_s + number * KEEP_ALIVE_S / len(passwords)
             await asyncio.sleep(due_s - time.monotonic())
             if (at := number % len(passwords)) < len(devices):
-                devices[at].writer.write(packet(PINGREQ, b""))
+                devices[at].start_ping()
 
     async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
         pinging = tasks.create_task(ping())

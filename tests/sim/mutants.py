@@ -78,7 +78,7 @@ def copy_tree(target: Path) -> None:
         ignore=shutil.ignore_patterns("test_*"),
     )
     for name in HELPERS:
-        (target / name).parent.mkdir(parents=True)
+        (target / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, target / name)
 
 
