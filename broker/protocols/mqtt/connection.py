@@ -98,6 +98,7 @@ class MqttConnection(asyncio.Protocol):
         self._silence_s = self._heard_s = 0.0
         self._is_accepted = self._is_read_paused = self._is_write_paused = self.closed = False
         self._is_login_slow = self._is_waiting = self._is_lost = self._is_aborted = False
+        self._is_handling = False
         self._has_postponed = False
         """Whether `_received` may have whole packets for a later turn."""
         self._aliased_bytes = 0
@@ -217,6 +218,7 @@ class MqttConnection(asyncio.Protocol):
         if ahead is not None:
             searched_bytes, counted_bytes = ahead.searched_bytes, ahead.account.size_bytes
         self._aliased_bytes, self._next_turn, self._has_postponed = 0, None, False
+        self._is_handling = True
         try:
             while not (self.closed or self._logging_in) and (found := varint_at(received, at + 1)):
                 end = found[1] + found[0]
@@ -242,6 +244,7 @@ class MqttConnection(asyncio.Protocol):
                 at = end
         except MagnetarError as error:
             self.end(error)
+        self._is_handling = False
         del received[:at]
         if ahead is not None:
             ahead.removed(at)
@@ -268,7 +271,7 @@ class MqttConnection(asyncio.Protocol):
 
     def resume(self) -> None:
         """Let packets wait or go on, according to the credit, and pause or resume reading."""
-        if self.closed:
+        if self.closed or self._is_handling:  # `_handle_packets` calls this at its end
             return
         must_wait = (
             (self._logging_in is not None and (bool(self._received) or not self._is_login_slow))

@@ -43,6 +43,23 @@ async def test_each_ping_behind_waiting_publishes_is_answered_once(cluster, vers
     await eventually(lambda: cluster.nodes[0].broker.memory.mqtt.taken_bytes < 10_000)
 
 
+async def test_a_refusal_among_the_waiting_publishes_repeats_no_response(cluster):
+    camera, connection = await throttled(cluster)
+    for _ in range(10):
+        camera.start_publishing("a", PICTURE)
+        await camera.ping()
+
+    def refuse(event):
+        connection.received(Event(Event.PUBACK, event.packet_id, reason=0x87, problem="no"))
+        return False
+
+    connection._may_publish = refuse
+    await limit(cluster, None)
+
+    await camera.sync()
+    await camera.ping()
+
+
 async def test_reading_ahead_has_a_limit_and_counts_in_the_budget(cluster, monkeypatch):
     monkeypatch.setattr(read_ahead, "MAX_READ_AHEAD_BYTES", 1 << 20)
     camera, connection = await throttled(cluster)
