@@ -578,6 +578,8 @@ class OpenConsumer:
     """
     follows_aborts: bool = False
     """Whether the client understands `Aborted`."""
+    converts_units: bool = False
+    """Whether the client decodes Avro's times and decimals in the units of their writer."""
     follows_peers: bool = False
     """Whether the client wants the events `IS_ALONE` and `HAS_PEERS`."""
     keeps_order: bool = False

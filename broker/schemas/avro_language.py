@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from copy import copy
 from io import BytesIO
 from typing import Any, Final, Self
 
@@ -13,7 +14,7 @@ from avro.name import Names
 
 from broker.schemas.avro_writer import AvroWriter
 from broker.schemas.language import Parsed, Steps, at_field
-from broker.schemas.logical_values import LOGICAL_TYPE, avro_meaning, avro_value
+from broker.schemas.logical_values import LOGICAL_TYPE, avro_meaning, avro_value, without_unit
 
 MAX_NUMBER_BYTES: Final = 10
 _SAME_IN_JSON: Final = ({"int", "long"}, {"float", "double"}, {"enum", "string"})
@@ -36,9 +37,15 @@ class AvroDefinition(Parsed):
         for one in names.names.values():
             _prepare(one)
         self._kind = kind
+        self._converts = False
+
+    def converting(self) -> Self:
+        found = copy(self)
+        found._converts = True
+        return found
 
     def why_unreadable(self, writer: Self, steps: Steps) -> str:
-        checker = _Checker(steps, self._kind)
+        checker = _Checker(steps, self._kind, self._converts)
         if _is_compatible(checker.get_compatibility(self._schema, writer._schema)):
             return ""
         return checker.explain(self._schema, writer._schema, ())
@@ -83,10 +90,11 @@ def _is_compatible(result: SchemaCompatibilityResult) -> bool:
 class _Checker(compatibility.ReaderWriterCompatibilityChecker):
     """Counts the library's steps, and names fields where the library gives their positions."""
 
-    def __init__(self, steps: Steps, kind: str) -> None:
+    def __init__(self, steps: Steps, kind: str, converts: bool) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
         self._steps = steps
         self._kind = kind
+        self._converts = converts
         self._results: dict[tuple[int, int], SchemaCompatibilityResult] = {}
         self._explained: set[tuple[int, int]] = set()
 
@@ -110,12 +118,12 @@ class _Checker(compatibility.ReaderWriterCompatibilityChecker):
         if reader.type == writer.type == "record":
             # For each name and alias of the reader, the library indexes the writer's fields.
             names = sum(1 + len(one.props.get("aliases") or ()) for one in reader.fields)
-            self._steps.take(names + names * len(writer.fields) // 200)
+            self._steps.take(names + (names + 4) * len(writer.fields) // 200)
         if self._kind == "AVRO" and reader.type == "union" and writer.type != "union":
             self._steps.take(len(reader.schemas) // 20)
             if (branch := _branch_for(reader, writer)) is not None:
                 return self.get_compatibility(branch, writer)
-        if self._kind == "AVRO" and _why_misread(reader, writer):
+        if self._kind == "AVRO" and _why_misread(reader, writer, self._converts):
             return SchemaCompatibilityResult(
                 SchemaCompatibilityType.incompatible, [Kind.type_mismatch]
             )
@@ -131,7 +139,7 @@ class _Checker(compatibility.ReaderWriterCompatibilityChecker):
     def explain(self, reader: Any, writer: Any, path: tuple[str, ...]) -> str:
         """Describe the first problem of two incompatible schemas."""
         self._explained.add((id(reader), id(writer)))
-        if self._kind == "AVRO" and (problem := _why_misread(reader, writer)):
+        if self._kind == "AVRO" and (problem := _why_misread(reader, writer, self._converts)):
             return at_field(path, problem)
         parts = [(*pair, path) for pair in _inner_pairs(reader, writer)]
         if reader.type == writer.type == "record":
@@ -160,7 +168,7 @@ def _branch_for(union: Any, writer: Any) -> Any:
     return next((x for x in union.schemas if x.type in _PROMOTIONS.get(writer.type, ())), None)
 
 
-def _why_misread(reader: Any, writer: Any) -> str:
+def _why_misread(reader: Any, writer: Any, converts: bool) -> str:
     """Describe a problem of two types that the library's checker does not look for."""
     if reader.type == writer.type == "record":
         written = writer.fields_dict
@@ -173,7 +181,8 @@ def _why_misread(reader: Any, writer: Any) -> str:
     reads, writes = (avro_meaning(one.type, one.props) for one in (reader, writer))
     # A logical type may be added or removed, but the bytes of a decimal are no text.
     is_text = "decimal" in reads + writes and "string" in (reader.type, writer.type)
-    if reads != writes and ((reads and writes) or is_text):
+    is_same = without_unit(reads) == without_unit(writes) if converts else reads == writes
+    if not is_same and ((reads and writes) or is_text):
         return f"is written as {writes or _shown(writer)}, but read as {reads or _shown(reader)}"
     return ""
 

@@ -43,6 +43,10 @@ class Parsed:
         """Return why this schema cannot read all that `writer` writes, or "" if it can."""
         return ""
 
+    def converting(self) -> Self:
+        """Return this schema for a reader that decodes values in the units of their writer."""
+        return self
+
     def decode(self, payload: bytes, steps: Steps) -> object:
         """Return a payload as JSON values. Raises any exception if that is impossible."""
         raise ValueError("the type has no binary encoding of records")

@@ -55,6 +55,11 @@ def avro_meaning(kind: str, properties: Mapping[str, object]) -> str:
     return f"decimal with scale {scale}" if is_valid else ""
 
 
+def without_unit(meaning: str) -> str:
+    """Remove from a result of `avro_meaning` the units that the SDK converts."""
+    return meaning.partition(" ")[0].removesuffix("-millis").removesuffix("-micros")
+
+
 def avro_value(logical_type: object, properties: Mapping[str, object], data: bytes) -> str | bytes:
     """Return a decimal or a UUID as text, and other bytes unchanged."""
     if logical_type == "decimal":

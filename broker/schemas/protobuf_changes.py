@@ -28,8 +28,11 @@ type Problems = Iterator[tuple[str, str]]
 """The name of a field, and what is wrong with it."""
 
 
-def misread_fields(reader: Any, writer: Any, steps: Steps) -> Problems:
-    """Yield the fields at which a reader fails, loses a value, or gets another one."""
+def misread_fields(reader: Any, writer: Any, seen: set[tuple[str, str]], steps: Steps) -> Problems:
+    """Yield the fields at which a reader fails, loses a value, or gets another one.
+
+    `seen` has the names of the pairs of types that were compared, and gets those of enums.
+    """
     first_of_oneof: dict[str, Any] = {}
     for read in reader.fields:
         written = writer.fields_by_number.get(read.number)
@@ -37,7 +40,7 @@ def misread_fields(reader: Any, writer: Any, steps: Steps) -> Problems:
             yield read.name, "is required, but not always written"
         if written is None:
             continue
-        if problem := _type_problem(read, written, steps) or _label_problem(read, written):
+        if problem := _type_problem(read, written, seen, steps) or _label_problem(read, written):
             yield read.name, problem
         if _is_exchanged(read, written, reader.fields_by_name, writer.fields_by_name):
             yield read.name, f"has the number with which {written.name!r} is written"
@@ -49,7 +52,7 @@ def misread_fields(reader: Any, writer: Any, steps: Steps) -> Problems:
                 yield read.name, f"may be written with {other!r}, but the oneof {oneof!r} keeps one"
 
 
-def _type_problem(read: Any, written: Any, steps: Steps) -> str:
+def _type_problem(read: Any, written: Any, seen: set[tuple[str, str]], steps: Steps) -> str:
     reads, writes = _TYPE_NAMES[read.type], _TYPE_NAMES[written.type]
     if reads != writes and not any({reads, writes} <= group for group in _INTERCHANGEABLE):
         return f"is written as {writes}, but read as {reads}"
@@ -60,7 +63,10 @@ def _type_problem(read: Any, written: Any, steps: Steps) -> str:
             return f"is written as {writes}, but read as {reads}"
     elif reads == writes == "enum":
         known, sent = read.enum_type, written.enum_type
-        steps.take(len(sent.values) // 20)
+        if (names := (known.full_name, sent.full_name)) in seen:
+            return ""
+        seen.add(names)
+        steps.take(len(sent.values) // 5)
         for value in sent.values:
             found = known.values_by_number.get(value.number)
             if found and _is_exchanged(found, value, known.values_by_name, sent.values_by_name):

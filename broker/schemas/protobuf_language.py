@@ -65,7 +65,7 @@ class ProtobufDefinition(Parsed):
         while pending:
             reads, writes, path = pending.pop()
             steps.take(max(len(reads.fields), len(writes.fields)) * (1 + len(path) // 50))
-            problems = misread_fields(reads, writes, steps)
+            problems = misread_fields(reads, writes, seen, steps)
             if not self._root and not writer._root:
                 syntaxes = self._syntaxes[reads.file.name], writer._syntaxes[writes.file.name]
                 problems = chain(problems, changes_refused_by_confluent(reads, writes, syntaxes))

@@ -96,8 +96,11 @@ class SchemaRegistry:
         assert found is not None
         return found
 
-    async def check_reader(self, topic: TopicName, schema: SchemaInfo) -> None:
-        """Raise IncompatibleSchema unless a consumer's schema can read the topic's messages."""
+    async def check_reader(self, topic: TopicName, schema: SchemaInfo, converts: bool) -> None:
+        """Raise IncompatibleSchema unless a consumer's schema can read the topic's messages.
+
+        `converts` is true if the consumer decodes values in the units of their writer.
+        """
         schema, policies = normalized(schema), await self._resolver.resolve(topic)
         current, strategy = (await self.history(topic)).current, policies.schema_compatibility
         if strategy is not SchemaCompatibility.ALWAYS_COMPATIBLE and not _find(current, schema):
@@ -108,7 +111,7 @@ class SchemaRegistry:
                 for one in (current if is_all else current[-1:])
                 if (schema.type, one.schema.type) != ("JSON", "JSON_SCHEMA")
             ]
-            await _compare(topic.base.full, schema, others, strategy, True, False)
+            await _compare(topic.base.full, schema, others, strategy, True, False, converts)
 
     async def check_no_schema(self, topic: TopicName, policies: TopicPolicies) -> None:
         """Raise IncompatibleSchema if the topic refuses producers that have no schema."""
@@ -260,15 +263,17 @@ async def _compare(
     strategy: SchemaCompatibility,
     must_read: bool,
     must_be_read: bool,
+    converts: bool = False,
 ) -> None:
     """Validate a schema, and raise IncompatibleSchema at the newest version that conflicts."""
-    new = parse(schema)
+    new = parse(schema).converting() if converts else parse(schema)
+    identity = identity_of(schema)
     for other in reversed(others):
         await yield_to_loop()
         problem, name = "", f"version {other.version}"
         if other.schema.type != schema.type:
             problem = f"its type is {schema.type}, but that of {name} is {other.schema.type}"
-        else:
+        elif identity_of(other.schema) != identity:
             old = parse(other.schema)
             if must_read and (reason := why_unreadable(new, old)):
                 problem = f"it cannot read messages of {name}: {reason}"

@@ -489,7 +489,7 @@ class Broker:
         name = await self._authorize(principal, CONSUME, request.topic, request.subscription)
         check_consumer_name(request.consumer_name)
         if request.schema is not None and request.joining is Joining.NEW:
-            await self.schemas.check_reader(name, request.schema)
+            await self.schemas.check_reader(name, request.schema, request.converts_units)
         if request.dead_letter_topic:
             target = dead_letter_name(request.dead_letter_topic)
             await self._authorize(principal, PRODUCE, target.full)

@@ -173,6 +173,7 @@ def open_consumer_of(request: pb.OpenConsumer, *, is_pull: bool = False) -> Open
         max_deliveries=request.max_deliveries,
         dead_letter_topic=request.dead_letter_topic,
         must_exist=request.must_exist,
+        converts_units=True,
         follows_aborts=request.follows_aborts,
         follows_peers=request.follows_peers and not is_pull,
         keeps_order=request.keeps_order and not is_pull,

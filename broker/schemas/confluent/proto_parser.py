@@ -121,7 +121,12 @@ class _Parser:
     def _type(self, messages: Any, enums: Any, depth: int) -> bool:
         """Parse a message or an enum, if one is next."""
         visibility = None
-        if self._file.edition >= Edition.EDITION_2024 and self._peek() in VISIBILITIES:
+        is_field = len(self._tokens) > 2 and self._tokens[-3][0] == "="
+        if (
+            self._file.edition >= Edition.EDITION_2024
+            and self._peek() in VISIBILITIES
+            and not is_field
+        ):
             visibility = VISIBILITIES[self._next()]
         if self._accept("message"):
             self._message(messages.add(visibility=visibility), depth)

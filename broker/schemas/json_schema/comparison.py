@@ -51,7 +51,13 @@ def _unchecked(keyword: str) -> Problem:
 
 
 class _Comparison:
-    def __init__(self, writers: Writers) -> None:
+    """A strict comparison lets no default stand in for a required property.
+
+    It proves what speaks for a reader if the values do fit, such as the condition of an `else`.
+    """
+
+    def __init__(self, writers: Writers, is_strict: bool = False) -> None:
+        self._strict: _Comparison = self if is_strict else _Comparison(writers, is_strict=True)
         self._writers, self._rules, self._steps = writers, writers.rules, writers.rules.steps
         self._satisfies = writers.checker.satisfies
         self._depth = 0
@@ -66,6 +72,7 @@ class _Comparison:
             "if": self._condition,
             "not": self._none_of,
             "required": self._required,
+            "written": self._required if is_strict else lambda _rule, _written: None,
             "properties": self._properties,
             "propertyNames": self._property_names,
             "unevaluatedProperties": self._unevaluated_properties,
@@ -166,8 +173,7 @@ class _Comparison:
         if rule.keyword == "multipleOf":
             steps = [one.value for one in written.all("multipleOf")]
             steps += [1] * ("number" not in written.kinds)
-            self._steps.take(len(steps))
-            return any(scalars.is_multiple(one, rule.value) for one in steps)
+            return any(self._writers.checker.is_multiple(one, rule.value) for one in steps)
         return rule.keyword == "uniqueItems" and written.limit("maxItems")[0] <= 1
 
     def _type(self, rule: Rule, written: Written) -> Problem | None:
@@ -215,7 +221,10 @@ class _Comparison:
         if (found := self.problem(then, written)) and not self._avoids(condition, written):
             return found
         found = self.problem(otherwise, written)
-        return found if found and self.problem(condition, written) else None
+        return found if found and not self._fits(condition, written) else None
+
+    def _fits(self, schema: Schema, written: Written) -> bool:
+        return not self._strict.problem(schema, written)
 
     def _avoids(self, schema: Schema, written: Written) -> bool:
         return not self.problem((self._rules.none_of(schema),), written)
@@ -239,8 +248,7 @@ class _Comparison:
         self._steps.take(len(written.excluded) // 5)
         # The writer's own branches may overlap in the same way, as Connect's int32 and int64 do.
         return any(
-            not self.problem(one, forbidden) or not self.problem(one, written)
-            for one in written.excluded
+            self._fits(one, forbidden) or self._fits(one, written) for one in written.excluded
         )
 
     def _breaks(self, rule: Rule, written: Written) -> bool:
@@ -254,7 +262,7 @@ class _Comparison:
         if keyword == "if":
             return all(self._avoids(one, written) for one in self._writers.branches(rule))
         if keyword == "not":
-            return any(not self.problem(one, written) for one in rule.value)
+            return any(self._fits(one, written) for one in rule.value)
         if written.values is not None:
             return all(self._satisfies(one, rule) is False for one in written.values.values())
         if keyword in LOWER or keyword in UPPER:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass
@@ -21,8 +22,11 @@ _FORMATS: Final = frozenset(
 )
 _IN_EVERY_DRAFT: Final = frozenset(
     {"contentEncoding", "contentMediaType", "dependencies", "discriminator", "else", "then"}
-    | {"exclusiveMaximum", "exclusiveMinimum", "maxContains", "minContains"}
+    | {"exclusiveMaximum", "exclusiveMinimum"}
 )
+_SINCE_2019: Final = frozenset({"maxContains", "minContains"})
+_CHARACTERS_PER_STEP: Final = 30
+_REFERENCE: Final = re.compile(r'"\$(ref|recursiveRef|dynamicRef)"')
 
 
 class Document(Protocol):
@@ -130,13 +134,29 @@ class _Translation:
     def __init__(self, rules: Rules, source: Document, private: set[str]) -> None:
         self._rules, self._rule, self._source, self._private = rules, rules.rule, source, private
         self._keywords = source.draft.VALIDATORS.keys() | _IN_EVERY_DRAFT
+        if "dependentRequired" in self._keywords:
+            self._keywords |= _SINCE_2019
         self.targets: dict[str, Schema] = {}
         self.users: defaultdict[str, set[str]] = defaultdict(set)
         self._pending = ["#"]
         while self._pending:
             self._current = name = self._pending.pop()
             if name not in self.targets:
-                self.targets[name] = self._schema(source.target(name))
+                self.targets[name] = self._target(name)
+
+    def _target(self, name: str) -> Schema:
+        given = self._source.target(name)
+        try:
+            return self._schema(given)
+        except TypeError, AttributeError:  # a draft validates nothing below an unknown keyword
+            text = self._text(given)
+            whole = self._text(self._source.document) if _REFERENCE.search(text) else ""
+            return (self._rule("unknown", (name, text, whole)),)
+
+    def _text(self, value: Any) -> str:
+        text = canonical(value)
+        self._rules.steps.take(len(text) // _CHARACTERS_PER_STEP)
+        return text
 
     def key(self, reference: str) -> Hashable:
         return (reference, id(self)) if reference in self._private else reference
@@ -159,9 +179,9 @@ class _Translation:
             yield self._rule("type", kinds | NUMBERS if "number" in kinds else kinds)
         if "enum" in given:
             self._rules.steps.take(len(given["enum"]) // 10)
-            yield self._rule("enum", frozenset(map(canonical, given["enum"])))
+            yield self._rule("enum", frozenset(map(self._text, given["enum"])))
         if "const" in given:
-            yield self._rules.one_value(given["const"])
+            yield self._rule("enum", frozenset({self._text(given["const"])}))
         for key in ("pattern", "contentEncoding", "contentMediaType"):
             if key in given:
                 yield self._rule(key, given[key], ["string"])
@@ -185,6 +205,7 @@ class _Translation:
     def _object(self, given: dict[str, Any]) -> Iterator[Rule]:
         named = given.get("properties", {})
         required = set(given.get("required", ()))
+        self._rules.steps.take(len(required) // 50)
         if "extends" in self._keywords:  # draft 3 has `required` in the property
             required = {name for name, one in named.items() if one.get("required")}
         # As in Confluent's registry, a reader does not need a property that has a default.
@@ -195,7 +216,7 @@ class _Translation:
         if isinstance(tag, dict) and isinstance(tag.get("propertyName"), str):
             written.add(tag["propertyName"])
         if written:
-            yield self._rule("written", frozenset(written), [])
+            yield self._rule("written", frozenset(written), ["object"])
         if given.keys() & {"properties", "patternProperties", "additionalProperties"}:
             rest = given.get("additionalProperties")
             members = Members(

@@ -51,11 +51,6 @@ def leave_nothing(lower: Limit, upper: Limit) -> bool:
     return -lower[0] > upper[0] or (-lower[0] == upper[0] and (lower[1] or upper[1]))
 
 
-def is_multiple(value: float, step: float) -> bool:
-    """Return whether a number is a multiple of another, as decimals."""
-    return Fraction(str(value)) % Fraction(str(step)) == 0
-
-
 class Checker:
     """Checks values, and counts the work as steps."""
 
@@ -73,8 +68,15 @@ class Checker:
             own = (-size if rule.keyword in LOWER else size, False)
             return strictness(own) <= strictness(limit_of(rule))
         if rule.keyword == "multipleOf":
-            return is_multiple(value, rule.value)
+            return self.is_multiple(value, rule.value)
         return self.matches(rule.value, value) if rule.keyword == "pattern" else None
+
+    def is_multiple(self, value: float, step: float) -> bool:
+        """Return whether a number is a multiple of another, as decimals."""
+        texts = str(value), str(step)
+        self._steps.take(1 + sum(map(len, texts)) // 100)
+        is_finite = abs(value) < math.inf and abs(step) < math.inf
+        return is_finite and Fraction(texts[0]) % Fraction(texts[1]) == 0
 
     def matches(self, pattern: str, text: str) -> bool | None:
         """Return whether a pattern occurs in a text, or None if RE2 cannot tell."""

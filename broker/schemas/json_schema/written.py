@@ -172,7 +172,8 @@ class Written:
         """The kinds of the values."""
         if self.values is not None:
             return frozenset(map(scalars.kind_of, self.values.values()))
-        is_whole = any(scalars.is_multiple(rule.value, 1) for rule in self.all("multipleOf"))
+        is_multiple = self._writers.checker.is_multiple
+        is_whole = any(is_multiple(rule.value, 1) for rule in self.all("multipleOf"))
         return self._typed - {"number"} if is_whole else self._typed
 
     def limit(self, keyword: str) -> Limit:

@@ -11,6 +11,7 @@ import pytest
 
 from broker.schemas.confluent.conversion import Submitted, identified, of_native
 from broker.schemas.definitions import normalized, parse, why_unreadable
+from broker.schemas.language import Steps, TooComplex
 from magnetar.errors import InvalidArgument
 from magnetar.schema_info import SchemaInfo
 from tests.broker.schemas.avro_pairs import decimal, is_read_correctly, logical, pair
@@ -75,6 +76,32 @@ def test_a_change_is_judged_by_its_meaning(reader, writer, expected):
     found = problem(reader, writer)
 
     assert expected in found if expected else not found
+
+
+@pytest.mark.parametrize(
+    ("reader", "writer", "is_allowed"),
+    [
+        (MILLIS, MICROS, True),
+        (decimal(10, 4), decimal(10, 2), True),
+        (MILLIS, logical("long", "timestamp-nanos"), False),
+        (MILLIS, logical("long", "time-micros"), False),
+        ("string", decimal(10, 2), False),
+    ],
+)
+def test_a_reader_that_converts_may_have_another_unit_but_no_other_meaning(
+    reader, writer, is_allowed
+):
+    found = why_unreadable(parse(info(reader)).converting(), parse(info(writer)))
+
+    assert (not found) == is_allowed
+
+
+def test_the_fields_of_a_wide_writer_count_as_steps():
+    reader = parse(info([record(f"R{n}") for n in range(100)]))
+    writer = parse(info(record(**{f"f{n}": "int" for n in range(1_000)})))
+
+    with pytest.raises(TooComplex):
+        reader.why_unreadable(writer, Steps(1_000))
 
 
 def test_logical_types_do_not_matter_in_json():

@@ -10,7 +10,7 @@ import pytest
 from pydantic import BaseModel, ConfigDict, Field, create_model
 
 from broker.schemas.definitions import COMPARISON_STEPS, parse, why_unreadable
-from broker.schemas.language import Steps
+from broker.schemas.language import Steps, TooComplex
 from tests.broker.schemas.json_pairs import counterexamples, pair
 from tests.broker.schemas.samples import info
 
@@ -180,7 +180,15 @@ def nested(kind):
     return {"$defs": types, **fields(first=first, second=b)}
 
 
+A, B = (fields(name, **{name: {**TEXT, "default": ""}}) for name in "ab")
 REFUSALS = {
+    "default in another branch": (one_of(A, B, fields()), one_of(A, B), OVERLAP),
+    "default in a condition": ({"if": A, "else": False}, fields(x=TEXT), "the reader forbids it"),
+    "keyword of a later draft": (
+        {"contains": TEXT, "minContains": 2},
+        {**DRAFT_7, "contains": TEXT, "minContains": 2},
+        "contains",
+    ),
     "failed assumption": (nested(TEXT), nested(NUMBER), "field 'second.a.z'"),
     "declared in a branch": (
         struct(a=TEXT),
@@ -193,6 +201,7 @@ REFUSALS = {
         "field 'a.y' is written, but",
     ),
     "property with a keyword's name": (fields(title=TEXT), fields(title=NUMBER), "field 'title'"),
+    "infinite step": ({"multipleOf": 2}, {"multipleOf": float("inf")}, "multipleOf of '2'"),
     "true is not 1": ({"enum": [1]}, {"enum": [True]}, "may be true"),
     "endless reference": ({"anyOf": [{"$ref": "#"}, TEXT]}, NUMBER, "the value"),
     "lookahead": (labels(TEXT, "^(?!a)"), struct(a=TEXT), "field 'a' is written, but"),
@@ -203,6 +212,37 @@ REFUSALS = {
 @pytest.mark.parametrize(("reader", "writer", "reason"), REFUSALS.values(), ids=REFUSALS)
 def test_a_reader_that_may_refuse_a_value_is_incompatible(reader, writer, reason):
     assert reason in problem(reader, writer)
+
+
+def test_a_malformed_definition_that_the_draft_does_not_validate_may_only_stay():
+    def version(definition, **more):
+        types = {"a": {**definition, "required": True}, "b": more.get("b", TEXT)}
+        return {**DRAFT_7, "$defs": types, **fields(a={"$ref": "#/$defs/a"}, **more)}
+
+    referring = {"items": {"$ref": "#/$defs/b"}}
+
+    assert problem(version(TEXT, c=TEXT), version(TEXT)) == ""
+    assert "field 'a' changes '#/$defs/a'" in problem(version(NUMBER), version(TEXT))
+    assert "field 'a' changes" in problem(version(referring, b=NUMBER), version(referring))
+
+
+LONG = [[1] * 1_000] * 8
+
+
+@pytest.mark.parametrize(
+    "costly",
+    [
+        {"const": LONG},
+        {"enum": [LONG]},
+        {"enum": [10**4_000], "allOf": [{"multipleOf": 2**n} for n in range(40)]},
+    ],
+    ids=["const", "enum", "multipleOf"],
+)
+def test_long_values_count_as_many_steps(costly):
+    reader, writer = parsed({"maximum": 0}), parsed(costly)
+
+    with pytest.raises(TooComplex):
+        reader.why_unreadable(writer, Steps(600))
 
 
 def doubling(kind):

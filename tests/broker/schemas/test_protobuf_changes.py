@@ -9,6 +9,7 @@ import pytest
 from broker.schemas.confluent.conversion import Submitted, identified
 from broker.schemas.definitions import parse, why_unreadable
 from broker.schemas.files import SchemaFile, schema_in
+from broker.schemas.language import Steps
 from magnetar.schema_info import SchemaInfo
 from tests.broker.schemas.protobuf_pairs import is_read_correctly, pair
 
@@ -118,3 +119,15 @@ def test_confluents_further_rules_apply_only_between_its_schemas(reader, writer,
     assert expected in problem(registered, reader, writer)
     assert not problem(uploaded, reader, writer)
     assert not why_unreadable(parse(uploaded(reader)), parse(registered(writer)))
+
+
+def test_an_enum_of_many_fields_is_compared_once():
+    values = " ".join(f"V{n} = {n};" for n in range(1_000))
+    fields = " ".join(f"E f{n} = {n};" for n in range(1, 101))
+    one = parse(registered(order(f"enum E {{ {values} }} {fields}")))
+
+    assert one.why_unreadable(one, Steps(1_000)) == ""
+
+
+def test_a_message_may_have_the_name_of_a_visibility():
+    assert parse(registered(order("message local {} local a = 1;", "2024")))

@@ -7,6 +7,8 @@ import json
 import logging
 import subprocess
 import sys
+from datetime import UTC, datetime
+from decimal import Decimal
 
 import aiohttp
 import pytest
@@ -21,8 +23,10 @@ from magnetar.errors import (
     ResourceNotFound,
 )
 from magnetar.schema import AvroSchema, StringSchema
-from magnetar.schema_info import SchemaInfo
+from magnetar.schema_info import SchemaInfo, SchemaVersion
+from tenants.policies import SchemaCompatibility
 from tests.broker.peers.sites import sites
+from tests.broker.schemas.avro_pairs import decimal, logical
 from tests.broker.schemas.samples import V0, info, record
 from tests.broker.schemas.versions import EARLIEST, NEW, OLD, WAIT_MS, read
 from tests.support.cluster import ClusterOnDisk, InProcessCluster
@@ -109,6 +113,31 @@ async def test_a_refused_client_changes_nothing(client, caplog):
     assert await numbers(client, "t") == [0]
     assert not (await client.admin.topics.stats("t")).subscriptions
     assert caplog.text.count("register a schema of type AVRO") == 1
+
+
+async def test_the_sdk_reads_other_units_that_no_producer_may_add(client):
+    def units(time, scale):
+        at, price = logical("long", f"timestamp-{time}"), decimal(10, scale)
+        return AvroSchema(None, record(at=at, price=price))
+
+    value, other = (
+        {"at": datetime(2026, 1, 2, tzinfo=UTC), "price": Decimal("1.25")},
+        units("micros", 4),
+    )
+    await send(client, "t", units("millis", 2), value)
+
+    assert await read(client, "t", other) == [value]
+    with pytest.raises(IncompatibleSchema, match="is written as"):
+        await send(client, "t", other, value)
+
+
+async def test_a_stored_schema_is_compatible_with_itself():
+    aliased = {"name": "a", "type": "int", "aliases": ["b"]}
+    schema = info({**record(), "fields": [aliased, {"name": "b", "type": "int"}]})
+
+    await registry.check_change(
+        "t", schema, [SchemaVersion(0, schema, 0)], SchemaCompatibility.FULL
+    )
 
 
 async def test_without_auto_update_only_uploaded_schemas_are_used(client):

@@ -16,6 +16,7 @@ from magnetar.errors import IncompatibleSchema, InvalidArgument
 from magnetar.schema import AvroSchema, JsonSchema, StringSchema
 from magnetar.schema_info import SchemaInfo
 from tests.broker.protocols.pulsar.cluster import EARLIEST, WAIT_MS, received
+from tests.broker.schemas.avro_pairs import logical
 from tests.broker.schemas.samples import V0, V1, record
 
 pytestmark = pytest.mark.extended
@@ -91,6 +92,14 @@ def test_incompatible_clients_get_pulsars_error(client, sdk, topic):
         sdk.create_producer(topic)
     assert len(sdk.admin.schemas.list(topic)) == 1
     assert [one.name for one in sdk.admin.topics.stats(topic).subscriptions] == ["first"]
+
+
+def test_a_consumer_needs_the_unit_of_the_writer(client, sdk, topic):
+    millis, micros = (record(at=logical("long", f"timestamp-{x}")) for x in ("millis", "micros"))
+    sdk.create_producer(topic, schema=AvroSchema(None, millis))
+
+    with pytest.raises(pulsar.IncompatibleSchema):
+        client.subscribe(topic, "s", schema=their.AvroSchema(None, micros))
 
 
 def test_a_chunked_dead_letter_has_the_version_of_its_new_topic(client, sdk, topic):
