@@ -1506,6 +1506,16 @@ CATALOG: tuple[Mutant, ...] = (
         workload="compaction",
     ),
     _mutant(
+        "compaction_tombstone_goes_with_its_value",
+        "C3: the pass that removes a value also removes its tombstone",
+        (
+            "broker/topic/compaction/survivors.py",
+            "if isinstance(entry, CompactedEntry):\n                kept &= ~tombstones",
+            "if True:\n                kept &= ~tombstones",
+        ),
+        workload="compaction",
+    ),
+    _mutant(
         "compaction_tombstones_always_hidden",
         "C4: a reader that is behind gets no tombstones",
         ("broker/topic/log/compacted_log.py", "one.first_ordinal < self._tombstones_from", "True"),

@@ -337,13 +337,7 @@ class Compactor:
                 if self._waits_for_lag:
                     break
                 async with context.memory:
-                    rules = TombstoneRules(
-                        context.clock.wall_ms(),
-                        host.policies.tombstone_retention_ms,
-                        host.acknowledged_below(),
-                        self.erases,
-                    )
-                    await rewrite.advance(target, rules)
+                    await rewrite.advance(target, self._tombstone_rules)
                 await self._erase()
                 self._error = ""
         except Exception as error:
@@ -359,6 +353,14 @@ class Compactor:
                 await self._drop_unfinished()
         finally:
             self._task = None
+
+    def _tombstone_rules(self) -> TombstoneRules:
+        return TombstoneRules(
+            self._context.clock.wall_ms(),
+            self._host.policies.tombstone_retention_ms,
+            self._host.acknowledged_below(),
+            self.erases,
+        )
 
     async def _drop_unfinished(self) -> None:
         store = self._host.log.compacted_blocks.store

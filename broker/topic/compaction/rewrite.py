@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -111,7 +111,7 @@ class Rewrite:
         self._clock = clock
         self._turn_left = TURN_MESSAGES
 
-    async def advance(self, target: int, rules: TombstoneRules) -> None:
+    async def advance(self, target: int, rules: Callable[[], TombstoneRules]) -> None:
         """Make one pass: move the horizon towards `target`, as far as memory allows."""
         log, old = self._log, self._log.compacted_run
         after = last_entry_of(old)
@@ -123,22 +123,18 @@ class Rewrite:
         keys = max(min(self._limits.compaction_keys, target - start), first[0].count)
         salt = repr(self._clock.monotonic_s()).encode()[-16:]
         marks = {log.gaps.end_before(mark.ordinal) for mark in log.layout_marks}
-        survivors = Survivors(start, keys, salt, marks, rules, log.recipients.addressed)
+        survivors = Survivors(start, keys, salt, marks, rules(), log.recipients.addressed)
         async with aclosing(self._log_entries(after, start, target)) as entries:
             async for entry in entries:
                 if not survivors.scan(entry):
                     break
-
-        async def kept() -> AsyncIterator[CompactedEntry]:
-            for source in (
-                self._run_entries(old),
-                self._log_entries(after, start, survivors.horizon),
-            ):
-                async for entry in source:
-                    if (survivor := survivors.keep(entry)) is not None:
-                        yield survivor
-
-        await self._replace(start if old is None else old.start, kept())
+        new = self._log_entries(after, start, survivors.horizon)
+        kept = _kept(survivors, self._run_entries(old), new)
+        start = start if old is None else old.start
+        await self._replace(start, kept, lambda: not survivors.has_due_tombstones)
+        if survivors.has_due_tombstones:
+            again = Survivors(survivors.horizon, 1, salt, marks, rules(), log.recipients.addressed)
+            await self._replace(start, _kept(again, self._run_entries(log.compacted_run)))
 
     async def drop_through(self, ledger_id: int) -> None:
         """Remove the messages of the log's ledgers up to this one from the run."""
@@ -188,14 +184,18 @@ class Rewrite:
 
         await self._replace(start, later())
 
-    async def _replace(self, start: int, entries: AsyncIterator[CompactedEntry]) -> None:
+    async def _replace(
+        self,
+        start: int,
+        entries: AsyncIterator[CompactedEntry],
+        is_final: Callable[[], bool] = lambda: True,
+    ) -> None:
         store = self._log.compacted_blocks.store
         writer = await store.begin(lambda now, ledger_id: replace(now, unfinished=ledger_id))
         block_bytes = self._limits.compaction_block_bytes
         run = await write_run(writer, start, entries, block_bytes, self._clock)
-        await store.change(
-            lambda now: _reached(replace(now, run=run, unfinished=None), run.horizon)
-        )
+        reached = run.horizon if is_final() else 0
+        await store.change(lambda now: _reached(replace(now, run=run, unfinished=None), reached))
 
     async def _run_entries(self, run: CompactedRun | None) -> AsyncGenerator[CompactedEntry]:
         if run is not None:
@@ -223,6 +223,15 @@ class Rewrite:
         if self._turn_left <= 0:
             self._turn_left = TURN_MESSAGES
             await yield_to_loop()
+
+
+async def _kept(
+    survivors: Survivors, *sources: AsyncIterator[StoredEntry]
+) -> AsyncIterator[CompactedEntry]:
+    for source in sources:
+        async for entry in source:
+            if (survivor := survivors.keep(entry)) is not None:
+                yield survivor
 
 
 def _reached(compaction: Compaction, ordinal: int) -> Compaction:

@@ -96,6 +96,8 @@ class Survivors:
         self._addressed = addressed
         # After a resize, another partition may have an older value of a deleted key.
         self._keeps_tombstones = bool(marks)
+        self.has_due_tombstones = False
+        """Whether it has kept tombstones that a further pass can remove at once."""
 
     @property
     def horizon(self) -> int:
@@ -144,7 +146,10 @@ class Survivors:
             rules.now_ms - compacted_ms >= rules.retention_ms
             and entry.end_ordinal <= rules.consumed
         ):
-            kept &= ~tombstones
+            if isinstance(entry, CompactedEntry):
+                kept &= ~tombstones
+            else:  # C3: a client that arrives during this pass may still read the deleted value
+                self.has_due_tombstones |= bool(kept & tombstones & ~pinned)
         kept |= pinned & ~entry.removed
         if not kept:
             return _emptied(entry, rules.now_ms) if is_last else None

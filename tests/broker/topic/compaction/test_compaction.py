@@ -9,6 +9,7 @@ import pytest
 
 from broker.api import requests as api
 from broker.api.requests import SYSTEM, OpenConsumer, SubscriptionKind
+from broker.topic.compaction import rewrite
 from ledger.compacted_store import CompactedStore
 from magnetar import ConsumerType, InitialPosition
 from magnetar.errors import (
@@ -118,6 +119,30 @@ async def test_a_tombstone_stays_for_a_subscription_that_has_not_acknowledged_it
     consumer = await cluster.client.subscribe(TOPIC, "s", **COMPACTED)
 
     assert shown(await consumed(consumer, 2)) == "a= b=1"
+
+
+async def test_a_tombstone_stays_for_a_subscription_that_begins_during_its_compaction(
+    cluster, monkeypatch
+):
+    await cluster.create(0)
+    await set_policies(cluster, tombstone_retention_ms=0)
+    await publish(cluster, "a=1")
+    await compact(cluster)
+    await publish(cluster, "a=", "b=1")
+    write_run, consumers = rewrite.write_run, []
+
+    async def subscribe_meanwhile(*arguments):
+        if not consumers:
+            consumers.append(await cluster.client.subscribe(TOPIC, "s", **COMPACTED))
+            assert shown([await consumers[0].receive(WAIT_MS)]) == "a=1"
+            await consumers[0].close()
+        return await write_run(*arguments)
+
+    monkeypatch.setattr(rewrite, "write_run", subscribe_meanwhile)
+    await compact(cluster)
+
+    consumer = await cluster.client.subscribe(TOPIC, "s", **COMPACTED)
+    assert shown(await consumed(consumer, 1)) == "a="
 
 
 async def test_a_subscription_keeps_its_place_in_the_compacted_messages(cluster):

@@ -30,8 +30,13 @@ def entries_of(*batches: bytes) -> list[StoredEntry]:
 def kept_of(entries: list[StoredEntry]) -> list[CompactedEntry]:
     survivors = Survivors(0, 100, b"", (), TombstoneRules(0, 0, 1 << 60), Ranges())
     assert all(map(survivors.scan, entries))
-    kept = filter(None, map(survivors.keep, entries))
-    return parse_block(BLOCK_VERSION + b"".join(one.encode() for one in kept))
+    kept = stored(map(survivors.keep, entries))
+    again = Survivors(survivors.horizon, 1, b"", (), TombstoneRules(0, 0, 1 << 60), Ranges())
+    return stored(map(again.keep, kept)) if survivors.has_due_tombstones else kept
+
+
+def stored(kept) -> list[CompactedEntry]:
+    return parse_block(BLOCK_VERSION + b"".join(one.encode() for one in kept if one))
 
 
 def values_of(kept: list[CompactedEntry]) -> list[bytes]:
