@@ -31,9 +31,7 @@ from tests.installation.environment import INSTALLING_LIMIT_S, RUN_LIMIT_S, Envi
 README = (REPOSITORY / "README.md").read_text()
 MANUAL = (REPOSITORY / "docs/operating/installing.md").read_text()
 INSTALL_FROM_CLONE, OTHER_CLIENTS = re.findall(r'^ +pip install "?([^"\n]+)', README, re.M)
-INSTALL_SERVERS, INSTALL_CLIENT = re.findall(
-    r'pip install "(magnetar.* @ git.+)"', MANUAL.replace("@REVISION", "@HEAD")
-)
+INSTALL_SERVERS, INSTALL_CLIENT = re.findall(r'pip install "(magnetar.* @ git.+)"', MANUAL)
 HOST_IN_MANUAL = "https://git.example.com/"
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
@@ -51,6 +49,7 @@ def environment(tmp_path: Path) -> Environment:
 @pytest.fixture
 def url_means_the_clone(environment: Environment, clone: Path) -> None:
     """Redirect the manual's git URL to the local clone, and forbid network access by git."""
+    subprocess.run(["git", "tag", "--force", "REVISION"], cwd=clone, check=True)
     environment.variables |= {
         "GIT_ALLOW_PROTOCOL": "file",
         "GIT_CONFIG_COUNT": "1",
