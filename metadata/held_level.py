@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from magnetar.errors import MetadataError, NotFound
 from magnetar.runtime.clock import Clock
 from metadata import paths
-from metadata.brokers import BrokerDirectory
+from metadata.brokers import BrokerDirectory, BrokerRepository
 from metadata.cas import create_settled, put_settled
 from metadata.levels import GONE_S, LEVEL, MINIMUM, SteadyLevel, common_level
 from metadata.records import RecordReader, encode_record
@@ -44,6 +44,14 @@ async def read_hold(store: MetadataStore) -> Hold | None:
         return None
     reader = RecordReader("held level", record.value)
     return Hold(reader.number("level"), reader.number("gone_ms"), record.version)
+
+
+async def has_level_started(store: MetadataStore, clock: Clock) -> bool:
+    """Return whether the brokers may write this release's formats. Raises MetadataError."""
+    brokers, hold = await BrokerRepository(store).list(), await read_hold(store)
+    if any(one.level < LEVEL for one in brokers):
+        return False
+    return bool(brokers) if hold is None or hold.level < MINIMUM else hold.gone_s(clock) >= GONE_S
 
 
 class HeldLevel:

@@ -9,6 +9,9 @@ scrape_configs:
   - job_name: magnetar-servers
     # With access control, brokers and bookies require a token of their --metrics-role:
     # authorization: { credentials_file: /etc/prometheus/magnetar.token }
+    # With TLS:
+    # scheme: https
+    # tls_config: { ca_file: /etc/prometheus/magnetar-ca.pem }
     file_sd_configs:
       - files: [magnetar-servers.json]
   # One target for each `magnetar worker --http-port`. Remove this job if you run no workers.

@@ -22,6 +22,8 @@ from magnetar.errors import (
     SessionExpired,
 )
 from magnetar.runtime.clock import SystemClock
+from metadata.held_level import has_level_started
+from metadata.levels import LEVEL, MINIMUM_RELEASE
 from server.upgrade import program
 from server.upgrade.start_check import Server
 from server.upgrade.turns import Turns
@@ -58,6 +60,16 @@ async def _is_ready(server: Server) -> bool:
         return not await turns.why_not_ready(await turns.registration(server.kind, server.id))
 
 
+async def _check_way_back(server: Server, release: str) -> None:
+    if release.startswith(f"{MINIMUM_RELEASE}."):
+        async with server.session() as store:
+            if await has_level_started(store, SystemClock()):
+                raise InvalidArgument(
+                    f"format level {LEVEL} has started, and topics that use it do not open under"
+                    f" {release}; restore a backup from before the upgrade, or add --force"
+                )
+
+
 @dataclass(frozen=True, slots=True)
 class Upgrade:
     """Moves a host's servers to this release, or with `undo` to the one that they had before."""
@@ -68,7 +80,11 @@ class Upgrade:
     force: bool = False
 
     def run(self, servers: list[tuple[Unit, Server]]) -> None:
-        for path in {unit.program for unit, _ in servers}:
+        programs = {unit.program: server for unit, server in servers}
+        if self.undo and not self.force:
+            for path, server in programs.items():
+                asyncio.run(_check_way_back(server, program.previous_release(path)))
+        for path in programs:
             try:
                 program.unlink(path) if self.undo else program.link(path)
             except OSError as error:
@@ -89,10 +105,10 @@ class Upgrade:
         async with server.session() as store:  # its end also ends the turn
             turns = Turns(store)
             pid = await asyncio.to_thread(unit.pid)
-            if pid and not self._is_done(pid) and not self.force:
+            if pid and not self._is_done(pid):
                 await self._wait(
                     f"to restart {unit.name}",
-                    lambda: turns.why_not_my_turn(server.kind, server.id),
+                    lambda: turns.why_not_my_turn(server.kind, server.id, force=self.force),
                 )
                 pid = await asyncio.to_thread(unit.pid)
             if not self._is_done(pid):

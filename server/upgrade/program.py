@@ -7,11 +7,13 @@ may still import, and a release that is refused has changed nothing.
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 from pathlib import Path
 
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.file_sync import sync_folder
+from server.upgrade.units import COMMAND_LIMIT_S
 
 
 def own_program() -> Path:
@@ -36,6 +38,11 @@ def runs_own_program(pid: int) -> bool:
 def link(program: Path) -> None:
     """Make `program` start this release, and keep what it was beside it."""
     if _is_own(program):
+        if not program.is_symlink():
+            raise InvalidArgument(
+                f"the units already use this folder's {program}; install the new release in a new"
+                " virtual environment, and run its `magnetar`"
+            )
         return
     previous, new = program.with_suffix(".previous"), program.with_suffix(".new")
     for leftover in (previous, new):
@@ -48,13 +55,26 @@ def link(program: Path) -> None:
 
 def unlink(program: Path) -> None:
     """Undo `link`, unless that is already done."""
-    if not _is_own(program):
-        return
-    previous = program.with_suffix(".previous")
+    if _is_own(program):
+        _previous(program).replace(program)
+        sync_folder(program.parent)
+
+
+def previous_release(program: Path) -> str:
+    """Return the release that `program` starts after `unlink`."""
+    previous = _previous(program)
+    try:
+        printed = subprocess.check_output([previous, "--version"], timeout=COMMAND_LIMIT_S)
+    except (OSError, subprocess.SubprocessError) as error:
+        raise InvalidArgument(f"cannot go back: {previous} does not run: {error}") from error
+    return printed.decode().strip().rpartition(" ")[2]
+
+
+def _previous(program: Path) -> Path:
+    previous = program.with_suffix(".previous") if _is_own(program) else program
     if not previous.exists():
         raise InvalidArgument(f"cannot go back: there is no {previous}")
-    previous.replace(program)
-    sync_folder(program.parent)
+    return previous
 
 
 def _is_own(program: Path) -> bool:

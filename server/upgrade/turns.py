@@ -19,7 +19,7 @@ from metadata import paths
 from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.brokers import BrokerRegistration, BrokerRepository, hand_off_targets
 from metadata.cas import delete_settled
-from metadata.ledgers import LedgerRepository
+from metadata.ledgers import LedgerRepository, LedgerState
 from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
 from tenants.resolver import PolicyResolver
@@ -52,7 +52,7 @@ class Turns:
         self._claim = encode_record({"host": socket.gethostname(), "id": secrets.token_hex(8)})
         self._resolver = PolicyResolver(store)
 
-    async def why_not_my_turn(self, kind: str, name: str) -> str:
+    async def why_not_my_turn(self, kind: str, name: str, *, force: bool = False) -> str:
         """Take the turn to restart a server, unless there is a reason to wait.
 
         An upgrade does not keep the turn while it waits, because another one may bring the repair.
@@ -64,7 +64,7 @@ class Turns:
                 host = RecordReader("upgrade", holder).text("host") if holder else "another host"
                 return f"the upgrade of {host} is restarting a server"
         why_needed = self._why_broker_is_needed if kind == "broker" else self._why_bookie_is_needed
-        if reason := await why_needed(name):
+        if not force and (reason := await why_needed(name)):
             await self.end_turn()
             return reason
         return "" if await self._holder() == self._claim else "the metadata session has expired"
@@ -120,8 +120,15 @@ class Turns:
         for broker in await BrokerRepository(self._store).list():
             if missed := {*broker.unreachable_bookies} - {name}:
                 return f"broker {broker.broker_id} cannot connect to bookie {min(missed)}"
-        left = len({*roster.writable} - {name})
+        if name not in roster.writable:
+            return ""
+        left, staying = len(roster.writable) - 1, len({*running} - roster.leaving) - 1
         ack_quorum = (await self._resolver.of_cluster()).ack_quorum
-        if name in roster.writable and left < ack_quorum:
+        if ack_quorum <= left < staying:
+            # A topic's own quorum counts only if it is met once the read-only bookies are writable.
+            async for ledger in LedgerRepository(self._store).read_all():
+                if ledger.state is LedgerState.OPEN and ledger.ack_quorum <= staying:
+                    ack_quorum = max(ack_quorum, ledger.ack_quorum)
+        if left < ack_quorum:
             return f"too few other bookies are writable: {left}, and ack_quorum is {ack_quorum}"
         return ""

@@ -74,8 +74,9 @@ class Unit:
 def server_units() -> list[Unit]:
     """Return the units that are started or enabled, with those of bookies first."""
     patterns = [f"magnetar-{kind}{instance}.service" for kind in KINDS for instance in ("", "@*")]
-    # Only a pattern leaves out a unit that does not exist.
-    shown = _systemctl("show", f"--property={_PROPERTIES}", *(f"{one}*" for one in patterns))
+    # Only a pattern leaves out a unit that does not exist. Without --all, it skips stopped ones.
+    options = (f"--property={_PROPERTIES}", "--all")
+    shown = _systemctl("show", *options, *(f"{one}*" for one in patterns))
     units = []
     for block in filter(None, shown.strip().split("\n\n")):
         values = defaultdict[str, list[str]](list)

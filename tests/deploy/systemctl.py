@@ -112,7 +112,9 @@ if __name__ == "__main__":
         case ["show", "--property=MainPID", "--value", name]:
             print(pid_of(name))
         case ["show", _, *patterns]:
-            units = [file.stem for file in Path(f"{ROOT}/run").glob("*.pid")]
+            files = Path(f"{ROOT}/run").glob("*.pid")
+            # As in systemd, a pattern finds a stopped unit only with --all.
+            units = [one.stem for one in files if "--all" in patterns or one.read_text() != "0"]
             found = [x for x in units if any(fnmatch(f"{x}.service", one) for one in patterns)]
             print("\n\n".join(map(show, found)))
         case unknown:

@@ -6,6 +6,7 @@ from magnetar.runtime.network import Address
 from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.brokers import BrokerRegistration, BrokerRepository
 from metadata.embedded.store import EmbeddedStore
+from metadata.ledgers import Fragment, LedgerMetadata, LedgerRepository, LedgerState
 from server.upgrade.turns import Turns
 
 
@@ -78,6 +79,24 @@ async def test_a_bookie_that_cannot_stand_in_keeps_the_others_running(cluster, s
 
     assert reason in await cluster.upgrade().why_not_my_turn("bookie", "k1")
     assert await cluster.upgrade().why_not_my_turn("bookie", "k3") == ""
+
+
+@pytest.mark.parametrize(
+    ("ack_quorum", "state", "waits"),
+    [(3, LedgerState.OPEN, True), (3, LedgerState.CLOSED, False), (4, LedgerState.OPEN, False)],
+)
+async def test_a_read_only_bookie_is_awaited_if_a_topics_own_quorum_needs_it(
+    cluster, ack_quorum, state, waits
+):
+    fragments = (Fragment(0, ("k1", "k2", "k3", "k4")),)
+    await LedgerRepository(cluster.store).create(
+        LedgerMetadata(1, 4, 4, ack_quorum, state, fragments)
+    )
+    await cluster.bookie("k4", read_only=True)
+
+    reason = await cluster.upgrade().why_not_my_turn("bookie", "k1")
+
+    assert reason == "too few other bookies are writable: 2, and ack_quorum is 3" * waits
 
 
 async def test_the_brokers_must_reach_the_other_bookies(cluster):

@@ -1,11 +1,36 @@
 """A unit is checked with the arguments and variables that systemd would give it."""
 
 import os
+import shutil
+import sys
 from pathlib import Path
 
 import pytest
 
-from server.upgrade.units import Unit, arguments_of, variables_in
+from server.upgrade.units import Unit, arguments_of, server_units, variables_in
+from tests.conftest import REPOSITORY
+from tests.deploy import systemctl
+
+
+def test_the_units_of_a_full_stop_are_found(tmp_path, monkeypatch):
+    shutil.copytree(REPOSITORY / "deploy/systemd", tmp_path / "etc/systemd/system")
+    files = {
+        "etc/magnetar/environment": "",
+        "run/magnetar-bookie.pid": "0",
+        "run/magnetar-broker@01.pid": "0",
+        "bin/systemctl": f'#!/bin/sh\nexec {sys.executable} -IS {systemctl.__file__} "$@"\n',
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    (tmp_path / "bin/systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path / "bin"))
+    monkeypatch.setenv("HOST_FOLDER", str(tmp_path))
+
+    assert {unit.name: unit.is_stopped for unit in server_units()} == {
+        "magnetar-bookie.service": True,
+        "magnetar-broker@01.service": True,
+    }
 
 
 def test_an_environment_file_is_read_as_systemd_reads_it():
