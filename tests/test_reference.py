@@ -60,18 +60,43 @@ def test_errors_that_troubleshooting_explains_are_those_of_the_code() -> None:
     assert not gone, f"troubleshooting.md explains messages that no code has: {gone}"
 
 
-def test_the_reference_has_every_command() -> None:
-    def paths(path: str, command: Any) -> Iterator[str]:
-        yield path
-        for name, child in getattr(command, "commands", {}).items():
-            yield from paths(f"{path} {name}", child)
+def all_commands(path: str, command: Any) -> Iterator[tuple[str, Any]]:
+    yield path, command
+    for name, child in getattr(command, "commands", {}).items():
+        yield from all_commands(f"{path} {name}", child)
 
+
+def test_the_reference_has_every_command() -> None:
     pages = "".join(page.read_text() for page in REFERENCE.glob("*commands.md"))
 
     described = set(re.findall(r"^#+ (magnetar .*)$", pages, re.MULTILINE))
 
-    existing = set(paths("magnetar", typer.main.get_command(app)))
-    assert described == existing - {"magnetar", "magnetar admin"}
+    existing = dict(all_commands("magnetar", typer.main.get_command(app)))
+    assert described == existing.keys() - {"magnetar", "magnetar admin"}
+
+
+def test_each_admin_command_shows_exactly_its_options() -> None:
+    page = (REFERENCE / "admin_commands.md").read_text()
+    _, shared, *sections = re.split(r"\n#+ ", page)
+    commands = dict(all_commands("magnetar", typer.main.get_command(app)))
+
+    def options(pattern: str, text: str) -> set[str]:
+        return set(re.findall(r"--[\w-]+", " ".join(re.findall(pattern, text, re.MULTILINE))))
+
+    first_cell = r"^\| `(.*?)`"
+    for section in sections:
+        path = section.partition("\n")[0]
+        named = options(r"^Shared: \[(.*)\]", section)
+        shown = named | options(first_cell, section)
+        taken = {
+            flag
+            for one in commands[path].params
+            if not one.hidden
+            for flag in (*one.opts, *one.secondary_opts)
+            if flag.startswith("--")
+        }
+        assert shown == taken - {"--url", "--output", "--json"}, path
+        assert named <= options(first_cell, shared), path
 
 
 def test_the_reference_has_every_public_class_of_the_sdk() -> None:
