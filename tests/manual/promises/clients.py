@@ -5,8 +5,9 @@ PROMISES = {
         "a coordinator's death loses no commit": (
             "broker/protocols/kafka/groups::the_next_coordinator_has_the_commits_and_needs_no_rebalance"
         ),
-        "Brokers never add or remove it": (
-            "broker/schemas/confluent/clients::protobuf_that_was_registered_as_text"
+        "remove it only for": (
+            "broker/protocols/pulsar/prefixes::json_loses_its_prefix"
+            " broker/schemas/confluent/clients::protobuf_that_was_registered_as_text"
         ),
         "An id never names another schema": (
             "broker/schemas/confluent/api::soft_and_permanent_deletion"
