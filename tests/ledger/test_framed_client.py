@@ -34,6 +34,9 @@ FAST = BookieClientLimits(
     backoff_min_s=0.001,
     backoff_max_s=0.002,
 )
+PATIENT = BookieClientLimits(
+    add_timeout_s=600, connect_timeout_s=600, backoff_min_s=0.001, backoff_max_s=0.002
+)
 
 
 def add(entry: int, body: bytes = b"x") -> AddRequest:
@@ -162,7 +165,7 @@ async def test_a_link_that_was_heard_of_just_now_need_not_prove_itself() -> None
 
 async def test_a_lost_link_completes_all_calls_and_is_opened_again() -> None:
     bookie = ScriptedBookie()
-    calls = client(bookie, FAST)
+    calls = client(bookie, PATIENT)
     assert await calls.add(K1, add(0)) is Status.OK
     bookie.mute = True
     pending = [asyncio.ensure_future(calls.add(K1, add(n))) for n in (1, 2)]
@@ -229,7 +232,7 @@ async def test_back_pressure_refuses_instead_of_growing() -> None:
 
 async def test_a_link_lost_in_the_turn_of_its_welcome_is_a_lost_link() -> None:
     bookie = ScriptedBookie()
-    calls = client(bookie, FAST)
+    calls = client(bookie, PATIENT)
     first = asyncio.ensure_future(calls.add(K1, add(0)))
     await eventually(lambda: bool(bookie.links))
     link = bookie.links[0]
