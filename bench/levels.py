@@ -14,7 +14,7 @@ import json
 import tempfile
 import time
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import uvloop
 
@@ -138,17 +138,24 @@ def main() -> None:
     parser.add_argument(
         "--output", type=Path, default=Path(__file__).parent / "results/levels.json"
     )
+    parser.add_argument("--bookie-budget", default="0", help="the bookies' memory_budget_bytes")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as name, running_zookeeper(Path(name, "zk")) as zookeeper:
         url = f"zk://{zookeeper.address}/levels"
-        ports = {"amqp": True, "mqtt": True, "kafka": True}
-        with ProcessCluster(Path(name, "cluster"), brokers=1, metadata_url=url, **ports) as cluster:
+        options: dict[str, Any] = {"amqp": True, "mqtt": True, "kafka": True, "brokers": 1}
+        options["bookie_options"] = ["--set", f"memory_budget_bytes={arguments.bookie_budget}"]
+        with ProcessCluster(Path(name, "cluster"), metadata_url=url, **options) as cluster:
             samples = uvloop.run(_run(cluster, arguments.minutes * 60, arguments.rate))
     parts = [
         {figure: max(one[figure] for one in part) for figure in part[0]}
         for part in itertools.batched(samples[1:], max(len(samples) // PARTS, 1), strict=False)
     ]
-    found = {"machine": report.machine(), "minutes": arguments.minutes, "highest": parts}
+    found = {
+        "machine": report.machine(),
+        "minutes": arguments.minutes,
+        "bookie_budget": arguments.bookie_budget,
+        "highest": parts,
+    }
     arguments.output.write_text(json.dumps(found, indent=1) + "\n")
 
 
