@@ -26,7 +26,7 @@ from tests.support.waiting import eventually
 pytestmark = pytest.mark.extended
 
 HISTORY = 20
-LIMITS = BrokerLimits(state_snapshot_records=8, remembered_batches=2, checkpoint_entries=10)
+LIMITS = BrokerLimits(state_snapshot_records=8, remembered_batches=2, checkpoint_entries=2)
 
 
 @asynccontextmanager
