@@ -18,6 +18,7 @@ from broker.service.doctor.findings import (
     short_name,
 )
 from broker.service.doctor.transaction_rules import OpenTransactions
+from broker.topic.retention.backlog_quota import WITHOUT_SUBSCRIPTION
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION, PEER, SUBSCRIPTION, TRANSACTION
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import Blocked, HoldStats, QuotaStats, SpaceReport, TopicStats
@@ -133,7 +134,10 @@ def _of_quota(stats: TopicStats, quota: QuotaStats, holds: tuple[HoldStats, ...]
     )
     keeping = (x for x in holds if x.keeps_messages and x.name and x.kind != TRANSACTION.code)
     largest = next(keeping, None)
-    if largest is not None and largest.kind == PEER.code:
+    remedy = "consume the backlog"
+    if any(one.kind == FIRST_SUBSCRIPTION.code for one in holds):
+        cause, remedy = "it has no subscription", WITHOUT_SUBSCRIPTION
+    elif largest is not None and largest.kind == PEER.code:
         cause = f"replication to {largest.name} lags"
     elif largest is not None and largest.kind != SUBSCRIPTION.code:
         cause = f"{hold_rules.described(largest)} is behind"
@@ -149,7 +153,7 @@ def _of_quota(stats: TopicStats, quota: QuotaStats, holds: tuple[HoldStats, ...]
         Code.BACKLOG_QUOTA,
         f"{name} exceeds its backlog quota, because {cause}",
         effects.get(quota.policy, "the oldest messages are dropped"),
-        f"consume the backlog, or raise or remove the policy backlog_quota_{limit}",
+        f"{remedy}, or raise or remove the policy backlog_quota_{limit}",
         magnetar("admin policies set", f"backlog_quota_{limit}=-1", topic=name),
         subscription="" if slowest is None else slowest.name,
     )

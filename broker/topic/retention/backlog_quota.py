@@ -435,14 +435,20 @@ class BacklogQuota:
                 f"the oldest message has waited for more than {policies.backlog_quota_age_ms} ms"
             )
         slowest_text = f"{self._slowest} is the slowest"
+        advice = _ADVICE[policies.backlog_quota_policy]
         if self._slowest is None or self._slowest.kind is FIRST_SUBSCRIPTION:
             slowest_text = "the topic has no subscription"
+            if policies.backlog_quota_policy is not BacklogQuotaPolicy.EVICT_OLDEST:
+                advice = f"{WITHOUT_SUBSCRIPTION.capitalize()}, or raise the quota"
         elif self._slowest.kind is PEER:
             slowest_text = f"replication to {self._slowest.name} is the slowest"
-        advice = _ADVICE[policies.backlog_quota_policy]
         return f"{self._host.name}: {' and '.join(parts)}; {slowest_text}. {advice}"
 
 
+WITHOUT_SUBSCRIPTION = (
+    "groups and sessions alone free nothing, so consume with a subscription,"
+    " set retention_minutes above 0 on the topic"
+)
 _ADVICE = {
     BacklogQuotaPolicy.PRODUCER_HOLD: (
         "Producers wait until messages are consumed or the quota is raised"

@@ -189,6 +189,29 @@ async def test_the_backlog_quota_applies(raw, sdk, monkeypatch, policy, code):
     assert len(await raw.values("t")) == 1
 
 
+@pytest.mark.parametrize("committed", [0, 1])
+async def test_a_quota_that_groups_cannot_meet_names_a_remedy_that_works(raw, sdk, committed):
+    await sdk.admin.topics.create("own")
+    quota = {"backlog_quota_bytes": 100, "backlog_quota_policy": "producer_reject"}
+    await sdk.admin.policies.set(quota, topic="own")
+    await raw.produce("own", batch(bytes(200)))
+    assert not await raw.commit("g", "own", committed)
+
+    refused = await raw.produce("own", batch(b"more"))
+
+    assert refused.error == Code.POLICY_VIOLATION
+    [found] = [one for one in await sdk.admin.diagnose("own") if one.code == "backlog_quota"]
+    assert found.problem.endswith("because it has no subscription")
+    for advice in ((await sdk.admin.topics.stats("own")).quota.problem, found.remedy):
+        assert "set retention_minutes above 0" in advice
+    await sdk.admin.policies.set({"retention_minutes": 60}, topic="own")
+
+    async def error():
+        return (await raw.produce("own", batch(b"more"))).error
+
+    await eventually(error, Code.NONE)
+
+
 async def test_a_batch_above_the_rate_is_stored_and_the_next_must_wait(raw, sdk, monkeypatch):
     monkeypatch.setattr("broker.protocols.kafka.produce.MAX_THROTTLE_S", 0.01)
     await sdk.admin.policies.set({"publish_rate_bytes": 10}, topic="t")
