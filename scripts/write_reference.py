@@ -12,6 +12,7 @@ import sys
 import textwrap
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
+from itertools import groupby
 from pathlib import Path
 from typing import Any
 
@@ -194,8 +195,8 @@ def _description(context: Any) -> Iterator[str]:
     if not _runs(context):
         return
     arguments = [_placeholder(one) for one in command.params if one.param_type_name == "argument"]
-    if arguments:  # otherwise the heading says the same
-        yield from ("", "    " + " ".join([context.command_path, "[OPTIONS]", *arguments]))
+    if len(arguments) > bool(examples.strip()):  # otherwise the heading or an example shows it
+        yield from ("", "    " + " ".join([context.command_path, *arguments]))
     if examples.strip():
         yield from ("", lead_in, "")
         lines = textwrap.dedent(examples).strip().splitlines()
@@ -228,7 +229,7 @@ def _rows(context: Any) -> Rows:
         shown = "; ".join(part for part in details if part != f"env var: {usual}")
         shown = re.sub(r"env var: ([\w, ]+)", r"variable: `\1`", shown)
         meaning += f" ({shown})" if shown else ""
-        name = name.replace("|", "\\|")
+        name = name.replace(" range>", ">").replace("|", "\\|")
         rows[flag] = f"| `{name}` | {_escaped(meaning)} |"
     return rows
 
@@ -282,7 +283,9 @@ def metrics() -> str:
             lines += ["", f'All of these also have the label `{label}="{value}"`.']
         for heading, texts in table.groups.items():
             lines += ["", f"### {heading}", "", "| metric | meaning |", "|---|---|"]
-            lines += [f"| `{table.prefix}{name}` | {text} |" for name, text in texts.items()]
+            for text, same in groupby(texts, texts.__getitem__):
+                names = ", ".join(f"`{table.prefix}{name}`" for name in same)
+                lines.append(f"| {names} | {text} |")
     return "\n".join(lines) + "\n"
 
 

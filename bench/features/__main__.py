@@ -1,4 +1,8 @@
-"""Time each feature beside its plain path, RabbitMQ or Mosquitto, and an earlier revision."""
+"""Time each feature beside its plain path, RabbitMQ or Mosquitto, and an earlier revision.
+
+If RocketMQ's rows are chosen, everything runs in a network namespace with only loopback, because
+its Python client probes a public address. A row that fails is named below the tables.
+"""
 
 from __future__ import annotations
 

@@ -22,7 +22,11 @@ def test_the_page_lists_exactly_the_metrics_that_exist(
     cluster_metrics: dict[str, list[str]],
 ) -> None:
     page = (REPOSITORY / "docs/reference/metrics.md").read_text()
-    listed = re.findall(r"^\| `(\w+)(?:\{([\w,]+)\})?` \| (\w+)", page, re.MULTILINE)
+    listed = [
+        (name, shown, first_word)
+        for names, first_word in re.findall(r"^\| (`.*`) \| (\w+)", page, re.MULTILINE)
+        for name, shown in re.findall(r"`(\w+)(?:\{([\w,]+)\})?`", names)
+    ]
     expected = {}
     for name, shown, first_word in listed:
         labels = re.findall(r"\w+", shown) + ([] if name.startswith("magnetar_") else ["cluster"])

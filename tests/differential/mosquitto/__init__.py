@@ -2,6 +2,10 @@
 
 After each step it compares all that has reached any client.
 
+A step ends when each client has had a response to a further request. A short expiry or delay passes
+within the step that starts it, so a slow machine shows the same. Some steps unload Magnetar's
+topic, which no client may notice.
+
 - `subject`: starts Mosquitto, chooses the steps of a seed, and runs them.
 - `packets`: encodes the packets of a client, and their properties.
 - `peer`: one client, which records what the server sends.

@@ -1,5 +1,8 @@
 """The differential test beside Apache Pulsar, with its Java client and its REST API.
 
+A step ends when the consumers hold every message that is due, and fails if that takes a minute.
+After a difference, only Pulsar runs again.
+
 - `subject`: chooses the steps of a seed, and runs them.
 - `servers`: starts Pulsar.
 - `java`, `Driver.java`: call the Java client from Python, in one JVM for all runs.

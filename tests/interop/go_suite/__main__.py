@@ -1,4 +1,9 @@
-"""python -m tests.interop.go_suite [--record-baseline] [PATTERN]"""
+"""python -m tests.interop.go_suite [--record-baseline] [PATTERN]
+
+Many of the Go client's tests wait for a fixed time, so one that fails runs once more, against
+either server. Tests that start containers are never run. The tests connect anonymously, so the
+server only logs what it would refuse.
+"""
 
 from __future__ import annotations
 
