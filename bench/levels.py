@@ -11,11 +11,13 @@ import argparse
 import asyncio
 import itertools
 import json
+import re
 import tempfile
 import time
 from pathlib import Path
 from typing import Any, Final
 
+import aiohttp
 import uvloop
 
 from bench import report
@@ -39,6 +41,7 @@ SAMPLE_INTERVAL_S: Final = 30
 PARTS: Final = 8
 PARTITIONS: Final = (0, 0, 0, 2)
 WAIT_MS: Final = 60_000
+SMALL: Final = "--set", "memory_budget_bytes=67108864", "--set", "internal.file_bytes=33554432"
 
 
 class Visitors:
@@ -100,12 +103,20 @@ def _file_bytes(path: Path) -> int:
         return 0
 
 
+async def _budgeted_mb(port: int) -> float:
+    """Return the memory of a bookie's buffers and caches, which its budget bounds."""
+    async with aiohttp.request("GET", f"http://{LOOPBACK}:{port}/metrics") as page:
+        uses = re.findall(r"_memory_used_bytes\{.*\} (\S+)", await page.text())
+    return round(sum(map(float, uses)) / 2**20, 1)
+
+
 async def _sample(cluster: ProcessCluster, cycles: int) -> Figures:
     broker, bookie = (cluster.children[x[0]] for x in (cluster.broker_names, cluster.bookie_names))
     return {
         "cycles": cycles,
         "broker_mb": resident_mb(broker.pid),
         "bookie_mb": resident_mb(bookie.pid),
+        "bookie_budgeted_mb": await _budgeted_mb(cluster.admin_ports[bookie.name]),
         "broker_files": len([*Path(f"/proc/{broker.pid}/fd").iterdir()]),
         "nodes": await count_nodes(cluster),
         "disk_mb": _size_mb(cluster.directory / bookie.name),
@@ -138,12 +149,14 @@ def main() -> None:
     parser.add_argument(
         "--output", type=Path, default=Path(__file__).parent / "results/levels.json"
     )
-    parser.add_argument("--bookie-budget", default="0", help="the bookies' memory_budget_bytes")
+    parser.add_argument(
+        "--small", action="store_true", help="give bookies buffers and files that fill sooner"
+    )
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as name, running_zookeeper(Path(name, "zk")) as zookeeper:
         url = f"zk://{zookeeper.address}/levels"
         options: dict[str, Any] = {"amqp": True, "mqtt": True, "kafka": True, "brokers": 1}
-        options["bookie_options"] = ["--set", f"memory_budget_bytes={arguments.bookie_budget}"]
+        options["bookie_options"] = SMALL if arguments.small else ()
         with ProcessCluster(Path(name, "cluster"), metadata_url=url, **options) as cluster:
             samples = uvloop.run(_run(cluster, arguments.minutes * 60, arguments.rate))
     parts = [
@@ -153,7 +166,7 @@ def main() -> None:
     found = {
         "machine": report.machine(),
         "minutes": arguments.minutes,
-        "bookie_budget": arguments.bookie_budget,
+        "small": arguments.small,
         "highest": parts,
     }
     arguments.output.write_text(json.dumps(found, indent=1) + "\n")

@@ -206,6 +206,29 @@ async def test_a_fence_older_than_the_compacted_files_survives() -> None:
         assert await it.add(request(0, ledger=77)) is Status.FENCED
 
 
+async def test_compaction_carries_a_bounded_number_of_states_at_once(monkeypatch) -> None:
+    """Each deleted ledger has a state for a day, so their number follows the rate of deletions."""
+    monkeypatch.setattr("bookie.states.CARRIED_AT_ONCE", 4)
+    fenced = range(2, 20)
+    async with harness(SMALL_FILES) as it:
+        for ledger in fenced:
+            await it.read(0, ledger=ledger, fence=True)
+        for start in range(0, 60, 10):
+            await it.fill(10, ledger=1, first=start)
+        await it.indexed()
+        first = it.disk.names("log-")[0]
+        write = Mock(wraps=it.storage.pending.write)
+        monkeypatch.setattr(it.storage.pending, "write", write)
+
+        await collector(it, Metadata(*fenced)).collect()
+
+        assert first not in it.disk.names()
+        assert max(len(call.args[0]) for call in write.call_args_list) == 4
+        await it.crash(kept_batches=-1)
+        for ledger in fenced:
+            assert await it.add(request(0, ledger=ledger)) is Status.FENCED
+
+
 async def test_the_unlinking_is_recorded_after_the_moved_places_are_flushed() -> None:
     async with harness(SMALL_FILES) as it:
         await two_ledgers(it)
