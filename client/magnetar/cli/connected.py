@@ -41,8 +41,18 @@ def connected(url: str, *, timeout_s: float | None = None) -> Iterator[Client]:
             yield client
         except TopicNotFound as error:
             named = _TOPIC.search(str(error))
-            hint = similar_topic_hint(client.admin, TopicName.parse(named[0])) if named else ""
+            name = TopicName.parse(named[0]) if named else None
+            hint = similar_topic_hint(admin_at_site_of(client, name), name) if name else ""
             raise TopicNotFound(f"{error}{hint}") from error
+
+
+def admin_at_site_of(client: Client, topic: TopicName) -> Admin:
+    """Return an admin client for the site that serves a topic. `client.admin` uses the first."""
+    from magnetar.admin import admin, sync
+    from magnetar.admin.any_broker import AnyBroker
+
+    transport = AnyBroker(client._client._connections, f"{topic.tenant}/{topic.namespace}")
+    return sync.Admin(admin.Admin(transport), client._run)
 
 
 def warn_of_new_topics(
@@ -64,9 +74,10 @@ def warn_of_new_topics(
     for topic in topics:
         name = TopicName.parse(topic).base
         with suppress(MagnetarError):  # a failed check must not stop the command
-            if client.admin.topics.get(name.full).created_ms >= since_ms:
+            admin = admin_at_site_of(client, name)
+            if admin.topics.get(name.full).created_ms >= since_ms:
                 is_pattern = may_be_patterns and "*" in name.local
-                hint = _as_pattern(name) if is_pattern else similar_topic_hint(client.admin, name)
+                hint = _as_pattern(name) if is_pattern else similar_topic_hint(admin, name)
                 if is_consumer:
                     typer.echo(f"created the topic {name.local}{hint}", err=True)
                 elif hint:
