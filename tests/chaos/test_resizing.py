@@ -110,9 +110,10 @@ async def prepare(names, clusters, clients) -> None:
     if len(names) > 1:
         for mine, other in ((0, 1), (1, 0)):
             await clients[mine].admin.clusters.create(names[other], clusters[other].service_url)
-        await clients[0].admin.policies.set(
-            {"replication_clusters": ",".join(names)}, namespace="public/default"
-        )
+        for client in clients:  # both namespaces have settings of their own
+            await client.admin.policies.set(
+                {"replication_clusters": ",".join(names)}, namespace="public/default"
+            )
 
 
 async def resize_and_kill(clusters, clients, stack: AsyncExitStack, chance: random.Random) -> None:

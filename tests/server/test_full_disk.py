@@ -62,8 +62,9 @@ async def test_one_moment_without_any_space_leaves_nothing_behind(tmp_path: Path
                 set_operation_timeout(client, 3)
                 with pytest.raises(ConnectionFailed, match="its disk is full"):
                     await client.create_producer("new")
-                with pytest.raises(HTTPError, match="503"):
+                with pytest.raises(HTTPError, match="503") as refusal:
                     ready_text(standalone)
+                refusal.value.close()
                 (disk / "other").unlink()
                 set_operation_timeout(client, 30)
                 await eventually(lambda: is_ready(standalone), timeout_s=60, pause_s=0.1)
@@ -77,7 +78,8 @@ async def test_one_moment_without_any_space_leaves_nothing_behind(tmp_path: Path
 def is_ready(standalone: Standalone) -> bool:
     try:
         return ready_text(standalone) == "ready\n"
-    except HTTPError:
+    except HTTPError as refusal:
+        refusal.close()
         return False
 
 

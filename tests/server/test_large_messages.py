@@ -59,6 +59,7 @@ async def test_they_survive_recovery_repair_compaction_a_delay_and_dead_letterin
                 "t",
                 "s",
                 consumer_type=ConsumerType.Shared,
+                initial_position=InitialPosition.Latest,
                 redelivery_backoff=[0.01],
                 dead_letter_policy=DeadLetterPolicy(max_deliveries=1, dead_letter_topic="dead"),
             )
