@@ -53,6 +53,17 @@ async def test_a_failed_backup_deletes_nothing_and_the_next_continues_it(made, t
     assert await backlog(await target.broker()) == PAYLOADS
 
 
+async def test_a_manifest_that_is_damaged_on_its_way_fails_the_backup(made):
+    node = await broker(made, retry_s=0.005)
+    await filled(node)
+    made.object_store.on_put = lambda key, data: flipped(data) if "/manifests/" in key else data
+
+    result = await backed_up(node)
+
+    assert result.state is BackupState.FAILED and "wrong bytes" in result.error
+    assert not (await node.broker.parts.backups.repository().list()).backups
+
+
 @pytest.mark.extended
 async def test_deleting_old_backups_breaks_no_kept_one(made):
     node = await broker(made)

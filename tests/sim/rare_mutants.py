@@ -5,6 +5,8 @@ TESTS = {
     "::test_an_event_has_the_same_outcome[exclusive-seek]",
     "backup_keeps_no_ledger": "tests/broker/test_backups.py"
     "::test_deletions_wait_for_the_end_of_a_backup",
+    "backup_manifest_not_read_back": "tests/broker/test_backup_faults.py"
+    "::test_a_manifest_that_is_damaged_on_its_way_fails_the_backup",
     "backup_misses_changed_nodes": "tests/broker/test_backups.py"
     "::test_a_backup_has_the_ledgers_and_topics_that_begin_just_before_its_pause",
     "backup_pauses_no_confirmation": "tests/broker/test_backups.py"
