@@ -9,6 +9,7 @@ import subprocess
 import time
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
@@ -90,8 +91,12 @@ class Connect:
         url = f"http://{next(iter(self.workers))}/connectors/{path}"
         content, headers = body and json.dumps(body).encode(), {"Content-Type": "application/json"}
         request = Request(url, content, headers, method="PUT" if body else "GET")
-        with suppress(OSError), urlopen(request, timeout=30) as response:
-            return json.load(response)
+        with suppress(OSError):
+            try:
+                with urlopen(request, timeout=30) as response:
+                    return json.load(response)
+            except HTTPError as refusal:
+                refusal.close()
 
     def until(self, condition) -> None:
         def require_workers() -> None:
