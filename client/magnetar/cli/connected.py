@@ -55,6 +55,13 @@ def admin_at_site_of(client: Client, topic: TopicName) -> Admin:
     return sync.Admin(admin.Admin(transport), client._run)
 
 
+def choose_site(client: Client, topic: TopicName) -> None:
+    """Find the active site before anything is opened there. Raises TopicNotFound."""
+    connections = client._client._connections
+    if connections.sites.several:
+        client._run(connections.layout(topic.base, must_exist=True))
+
+
 def warn_of_new_topics(
     client: Client,
     topics: Iterable[str],

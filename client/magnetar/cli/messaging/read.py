@@ -8,15 +8,17 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from magnetar.cli.connected import connected
+from magnetar.cli.connected import admin_at_site_of, choose_site, connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.messaging.received import Details, Printer, Raw, messages_wanted
 from magnetar.cli.options import DEFAULT_URL, TIMEOUT_S, Count, Filter, ServiceUrl, Tags, Topic
 from magnetar.cli.parsing.places import WHERE, resolved, where
 from magnetar.cli.parsing.units import in_unit
 from magnetar.errors import EndOfTopic, InvalidArgument, OperationTimeout
+from magnetar.topic import TopicName
 
 if TYPE_CHECKING:
+    from magnetar.admin.sync import Admin
     from magnetar.admin.topic_values import Where
     from magnetar.message import Message
     from magnetar.message_id import MessageId
@@ -72,8 +74,10 @@ def read(
             " of the topic"
         )
     with connected(url) as client:
-        place: Where = resolved(client.admin, topic, start)
-        ends = _ends(client, topic, place)  # first, because a reader would create the topic
+        choose_site(client, name := TopicName.parse(topic))
+        admin = admin_at_site_of(client, name)
+        place: Where = resolved(admin, topic, start)
+        ends = _ends(admin, topic, place)  # first, because a reader would create the topic
         with _reader(client, topic, place, filter, tags) as reader:
             _print(reader, None if follow else ends, count, wait_ms, printer)
 
@@ -90,7 +94,7 @@ def _reader(client: Client, topic: str, place: Where, filter: str, tags: str) ->
     return reader
 
 
-def _ends(client: Client, topic: str, place: Where) -> Ends:
+def _ends(admin: Admin, topic: str, place: Where) -> Ends:
     """Return the id of the last message in each partition.
 
     A partition is left out if it has no message at or after the start position `place`. Raises
@@ -98,7 +102,7 @@ def _ends(client: Client, topic: str, place: Where) -> Ends:
     """
     from magnetar import InitialPosition, MessageId
 
-    messages = client.admin.messages
+    messages = admin.messages
 
     def lies_before(last: MessageId) -> bool:
         if isinstance(place, int):
