@@ -61,14 +61,15 @@ async def test_one_moment_without_any_space_leaves_nothing_behind(tmp_path: Path
                 fill(disk / "other")
                 set_operation_timeout(client, 3)
                 with pytest.raises(ConnectionFailed, match="its disk is full"):
-                    await client.create_producer("new")
+                    for number in range(100):  # the last blocks of the files still have room
+                        await client.create_producer(new := f"new-{number}")
                 with pytest.raises(HTTPError, match="503") as refusal:
                     ready_text(standalone)
                 refusal.value.close()
                 (disk / "other").unlink()
                 set_operation_timeout(client, 30)
                 await eventually(lambda: is_ready(standalone), timeout_s=60, pause_s=0.1)
-                for topic in ("t", "new"):
+                for topic in ("t", new):
                     async with await client.create_producer(topic) as producer:
                         await producer.send(b"after")
         finally:
