@@ -67,6 +67,8 @@ _MAX_LIVE_RATIO: Final = 0.9
 _log = logging.getLogger(__name__)
 
 
+CARRIED_AT_ONCE: Final = 512
+"""The most states in one write. A file can have the tombstones of a whole day's deletions."""
 _LIVE: Final = struct.Struct(">QQQQI")
 """The binary layout of an entry's ledger id, entry id and location, for compaction's work list.
 
@@ -333,7 +335,7 @@ class Compactor:
         if live and not await self._move(live, job):
             return CompactionResult()
         freed = sum(files[file_id].size_bytes for file_id in victims)
-        if not await storage.states.carry_states(sorted(ledgers)):
+        if not await self._carry_states(sorted(ledgers)):
             return CompactionResult()
         files.listed -= set(victims)
         if not await storage.pending.write([files_record(files)]):
@@ -342,6 +344,17 @@ class Compactor:
         await self._delete(victims)
         _log.info("compacted %s", ", ".join(map(file_name, victims)))
         return CompactionResult(tuple(victims), len(live), freed)
+
+    async def _carry_states(self, ledgers: list[LedgerId]) -> bool:
+        """Write the states again in steps, because each stays in memory until it is indexed."""
+        for start in range(0, len(ledgers) or 1, CARRIED_AT_ONCE):
+            if start:
+                await self._storage.indexer.write_waiting()
+            if not await self._storage.states.carry_states(
+                ledgers[start : start + CARRIED_AT_ONCE]
+            ):
+                return False
+        return True
 
     async def _live_entries(
         self, file_id: FileId, ledgers: set[LedgerId], job: Job

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Final
 
 from bookie.counters import StorageCounters
 from bookie.index import Index, IndexBatch
@@ -18,9 +17,6 @@ from ledger.wire import Status
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
 from serverlib.in_turns import in_turns
-
-CARRIED_AT_ONCE: Final = 1_024
-"""The most states in one write of a compaction, which also carries the last day's tombstones."""
 
 _log = logging.getLogger(__name__)
 
@@ -183,10 +179,6 @@ class StoredStates:
         """
         records = [LogRecord.control(RecordKind.NODE_STATE, self.node_state.encode())]
         for ledger_id in ledger_ids:
-            if len(records) == CARRIED_AT_ONCE:
-                if not await self._pending.write(records):
-                    return False
-                records = []
             ledger = self._table.loaded(ledger_id)
             state = ledger.latest_state.encode() if ledger else self._index.state(ledger_id)
             if state is not None:

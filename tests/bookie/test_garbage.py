@@ -208,7 +208,7 @@ async def test_a_fence_older_than_the_compacted_files_survives() -> None:
 
 async def test_compaction_carries_a_bounded_number_of_states_at_once(monkeypatch) -> None:
     """Each deleted ledger has a state for a day, so their number follows the rate of deletions."""
-    monkeypatch.setattr("bookie.states.CARRIED_AT_ONCE", 4)
+    monkeypatch.setattr("bookie.compaction.CARRIED_AT_ONCE", 4)
     fenced = range(2, 20)
     async with harness(SMALL_FILES) as it:
         for ledger in fenced:
@@ -217,13 +217,18 @@ async def test_compaction_carries_a_bounded_number_of_states_at_once(monkeypatch
             await it.fill(10, ledger=1, first=start)
         await it.indexed()
         first = it.disk.names("log-")[0]
-        write = Mock(wraps=it.storage.pending.write)
-        monkeypatch.setattr(it.storage.pending, "write", write)
+        pinned, table = [], it.storage._table
+
+        def pin(ledger_id) -> None:
+            type(table).pin(table, ledger_id)
+            pinned.append(len(table._pins))
+
+        monkeypatch.setattr(table, "pin", pin)
 
         await collector(it, Metadata(*fenced)).collect()
 
         assert first not in it.disk.names()
-        assert max(len(call.args[0]) for call in write.call_args_list) == 4
+        assert max(pinned) == 4
         await it.crash(kept_batches=-1)
         for ledger in fenced:
             assert await it.add(request(0, ledger=ledger)) is Status.FENCED
