@@ -41,7 +41,10 @@ SAMPLE_INTERVAL_S: Final = 30
 PARTS: Final = 8
 PARTITIONS: Final = (0, 0, 0, 2)
 WAIT_MS: Final = 60_000
-SMALL: Final = "--set", "memory_budget_bytes=67108864", "--set", "internal.file_bytes=33554432"
+SMALL: Final = {
+    "bookie_options": ["--set=memory_budget_bytes=67108864", "--set=internal.file_bytes=33554432"],
+    "broker_options": ["--set=internal.state_compaction_bytes=524288"],
+}
 
 
 class Visitors:
@@ -150,13 +153,13 @@ def main() -> None:
         "--output", type=Path, default=Path(__file__).parent / "results/levels.json"
     )
     parser.add_argument(
-        "--small", action="store_true", help="give bookies buffers and files that fill sooner"
+        "--small", action="store_true", help="use buffers, files and state ledgers that fill sooner"
     )
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as name, running_zookeeper(Path(name, "zk")) as zookeeper:
         url = f"zk://{zookeeper.address}/levels"
         options: dict[str, Any] = {"amqp": True, "mqtt": True, "kafka": True, "brokers": 1}
-        options["bookie_options"] = SMALL if arguments.small else ()
+        options |= SMALL if arguments.small else {}
         with ProcessCluster(Path(name, "cluster"), metadata_url=url, **options) as cluster:
             samples = uvloop.run(_run(cluster, arguments.minutes * 60, arguments.rate))
     parts = [

@@ -22,8 +22,11 @@ import asyncio
 import logging
 import random
 import struct
+from array import array
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from typing import Final, NamedTuple
+from itertools import batched
+from typing import Final
 
 from bookie.index import IndexBatch
 from bookie.log import files_record, place_records
@@ -86,11 +89,18 @@ def _unpack_live(live: bytes) -> tuple[LedgerId, EntryId, Location]:
     return LedgerId(ledger_id), EntryId(entry_id), Location(FileId(file_id), offset, length)
 
 
-class _Moved(NamedTuple):
-    """A record in a new run."""
+class _Moved:
+    """The offsets and entry ids of the records in a new run, packed for the same reason."""
 
-    offset: int
-    entry_ids: range
+    def __init__(self) -> None:
+        self._numbers = array("Q")
+
+    def add(self, offset: int, entry_ids: range) -> None:
+        self._numbers.extend((offset, entry_ids.start, entry_ids.stop))
+
+    def __iter__(self) -> Iterator[tuple[int, range]]:
+        for offset, start, stop in batched(self._numbers, 3, strict=True):
+            yield offset, range(start, stop)
 
 
 @dataclass(frozen=True, slots=True)
@@ -429,23 +439,25 @@ class Compactor:
             files.listed.discard(run_id)
             return False
         reopenings = storage.indexer.reopenings
-        start = entries = 0
-        for end, one in enumerate(moved, 1):
-            await storage.index.prefetch(_unpack_live(live[end - 1])[0], one.entry_ids)
-            entries += len(one.entry_ids)
-            if entries >= _INDEXED_AT_ONCE or end == len(moved):
-                self._update_index(run_id, live[start:end], moved[start:end])
-                await job.step(end - start)
-                start, entries = end, 0
+        step: list[tuple[int, range]] = []
+        entries = 0
+        for end, (offset, entry_ids) in enumerate(moved, 1):
+            await storage.index.prefetch(_unpack_live(live[end - 1])[0], entry_ids)
+            step.append((offset, entry_ids))
+            entries += len(entry_ids)
+            if entries >= _INDEXED_AT_ONCE or end == len(live):
+                self._update_index(run_id, live[end - len(step) : end], step)
+                await job.step(len(step))
+                step, entries = [], 0
         storage.index.flush()
         return storage.indexer.reopenings == reopenings  # or it may point at the victims again
 
     async def _write_run(
         self, run_id: FileId, run: AppendFile, live: list[bytes], job: Job
-    ) -> list[_Moved]:
+    ) -> _Moved:
         nonce = self._random.getrandbits(64)
         await run.append_and_sync([encode_file_header(FileHeader(run_id, nonce))])
-        moved: list[_Moved] = []
+        moved = _Moved()
         sequence, at = 0, 0
         while at < len(live):
             locations: list[Location] = []
@@ -473,11 +485,14 @@ class Compactor:
             await run.append_and_sync(parts)
             await job.step(len(batch))
             sequence += 1
-            moved += [_Moved(one.offset, one.entry_ids) for one in batch]
+            for one in batch:
+                moved.add(one.offset, one.entry_ids)
         await run.trim()  # zeros in a listed run count as corruption (R25)
         return moved
 
-    def _update_index(self, run_id: FileId, live: list[bytes], moved: list[_Moved]) -> None:
+    def _update_index(
+        self, run_id: FileId, live: list[bytes], moved: list[tuple[int, range]]
+    ) -> None:
         """Point the index at the new locations of the moved entries.
 
         Entries whose index record has changed meanwhile, for example by a deletion, are skipped.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import random
+import sys
 from unittest.mock import Mock
 
 import pytest
@@ -232,6 +233,30 @@ async def test_compaction_carries_a_bounded_number_of_states_at_once(monkeypatch
         await it.crash(kept_batches=-1)
         for ledger in fenced:
             assert await it.add(request(0, ledger=ledger)) is Status.FENCED
+
+
+async def test_compaction_keeps_few_objects_for_each_entry_that_it_moves(monkeypatch) -> None:
+    entries = 5_000
+    async with harness(dataclasses.replace(SMALL_FILES, file_bytes=1 << 20)) as it:
+        await it.fill(entries, ledger=2)
+        for entry in range(3):
+            await it.add(request(entry, bytes(1 << 20), ledger=1))
+        await it.indexed()
+        monkeypatch.setattr("bookie.compaction._COMMIT_RECORDS", 100)
+        write_run, added = Compactor._write_run, []
+
+        async def counted(*arguments):
+            before = sys.getallocatedblocks()
+            moved = await write_run(*arguments)
+            added.append(sys.getallocatedblocks() - before)
+            return moved
+
+        monkeypatch.setattr(Compactor, "_write_run", counted)
+
+        result = await collector(it, Metadata(2)).collect()
+
+        assert result.compaction.moved_entries == entries
+        assert sum(added) < entries
 
 
 async def test_the_unlinking_is_recorded_after_the_moved_places_are_flushed() -> None:
