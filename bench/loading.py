@@ -1,4 +1,4 @@
-"""What it costs to load topics, in this tree and in the last release, with this tree's SDK.
+"""What it costs to load topics.
 
 python -m bench.loading takeover      the CPU time of a broker that takes 1,000 used topics over
 python -m bench.loading round-trips   the sequential round trips to a distant ZooKeeper
@@ -12,7 +12,7 @@ import json
 import statistics
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final
 
@@ -21,8 +21,8 @@ import uvloop
 from bench.many_topics import AS_SHIPPED
 from bench.old_cluster.servers import Servers, cpu_s_of, running
 from bench.old_cluster.traffic import traffic_on
-from bench.peers.servers.magnetar import unpack_last_release
 from bench.percentiles import Figures
+from bench.report import machine
 from magnetar import Client
 from server.local.ports import LOOPBACK
 from server.local.process_cluster import ProcessCluster
@@ -38,12 +38,11 @@ ROUND_TRIP_S: Final = 0.2
 LEDGER_ENTRIES: Final = 400
 SEND_INTERVAL_S: Final = 0.01
 REPEATS: Final = 3
+RESULTS: Final = Path(__file__).parent / "results"
 
-Measure = Callable[[Path, Mapping[str, str]], Figures]
 
-
-def _takeover(folder: Path, environment: Mapping[str, str]) -> Figures:
-    with running(folder, bookies=3, brokers=2, environment=environment) as servers:
+def _takeover(folder: Path) -> Figures:
+    with running(folder, bookies=3, brokers=2, environment={}) as servers:
         return uvloop.run(_take_over(servers))
 
 
@@ -65,22 +64,20 @@ async def _take_over(servers: Servers) -> Figures:
         return {"broker_cpu_s": round(cpu_s_of(pid) - before_s, 2), "pause_s": pause_s}
 
 
-def _round_trips(folder: Path, environment: Mapping[str, str]) -> Figures:
+def _round_trips(folder: Path) -> Figures:
     zookeeper = ZooKeeperServer(folder / "zookeeper", java_options=AS_SHIPPED)
     zookeeper.start()
     try:
-        return uvloop.run(_with_distant(zookeeper, folder, environment))
+        return uvloop.run(_with_distant(zookeeper, folder))
     finally:
         zookeeper.kill()
 
 
-async def _with_distant(
-    zookeeper: ZooKeeperServer, folder: Path, environment: Mapping[str, str]
-) -> Figures:
+async def _with_distant(zookeeper: ZooKeeperServer, folder: Path) -> Figures:
     link = LongLink()
     async with link.port_to(zookeeper.port) as port:
         url = f"zk://{LOOPBACK}:{port}/loading"
-        cluster = ProcessCluster(folder, metadata_url=url, environment=environment)
+        cluster = ProcessCluster(folder, metadata_url=url)
         try:
             await asyncio.to_thread(cluster.start)
             await asyncio.to_thread(stop, [cluster.children[cluster.broker_names[1]]])
@@ -128,16 +125,9 @@ async def _count_round_trips(cluster: ProcessCluster, client: Client, link: Long
     }
 
 
-def _round(measure: Measure, number: int) -> Figures:
-    figures: Figures = {}
-    for is_release in (False, True) if number % 2 else (True, False):
-        with tempfile.TemporaryDirectory() as name:
-            environment = unpack_last_release(Path(name)) if is_release else {}
-            prefix = "release_" if is_release else ""
-            figures |= {prefix + key: x for key, x in measure(Path(name), environment).items()}
-    if "broker_cpu_s" in figures:
-        figures["cpu_ratio"] = round(figures["broker_cpu_s"] / figures["release_broker_cpu_s"], 2)
-    return figures
+def _round(measure: Callable[[Path], Figures]) -> Figures:
+    with tempfile.TemporaryDirectory() as name:
+        return measure(Path(name))
 
 
 def main() -> None:
@@ -145,12 +135,15 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("part", choices=["takeover", "round-trips"])
-    if parser.parse_args().part == "takeover":
-        rounds = [_round(_takeover, number) for number in range(TAKEOVER_ROUNDS)]
+    about, part = machine(), parser.parse_args().part
+    if part == "takeover":
+        rounds = [_round(_takeover) for _ in range(TAKEOVER_ROUNDS)]
     else:
-        rounds = [_round(_round_trips, 0)]
+        rounds = [_round(_round_trips)]
     medians = {name: statistics.median(figures[name] for figures in rounds) for name in rounds[0]}
-    print(json.dumps({"medians": medians, "rounds": rounds}, indent=1))
+    found = {"machine": about, "medians": medians, "rounds": rounds}
+    (RESULTS / f"{part}.json").write_text(json.dumps(found, indent=1) + "\n")
+    print(medians)
 
 
 if __name__ == "__main__":
