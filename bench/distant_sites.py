@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Final
 
 from bench.magnetar_rows import in_loop
-from bench.peers.servers.magnetar import unpack_last_release
 from bench.percentiles import Figures
 from magnetar import Client, MessageId
 from magnetar.concurrency.together import for_each
@@ -53,25 +52,16 @@ class _Sites:
 
 
 def distant_sites(outer: ProcessCluster, quick: bool) -> Figures:
-    """Measure an idle link, two planned failovers and a catch-up, and the last release's idle link.
+    """Measure an idle link, two planned failovers and a catch-up.
 
     Each site has one broker and three bookies. Delays are given in round trips.
     """
-    shrink = 4 if quick else 1
     with tempfile.TemporaryDirectory(dir=outer.directory.parent) as name:
-        folder = Path(name)
-        figures = in_loop(_measure(folder / "ours", shrink))
-        release = unpack_last_release(folder)
-        theirs = in_loop(_measure_release(folder / "theirs", release, shrink))
-    return {
-        **figures,
-        "release_idle_bytes_per_s": theirs,
-        "idle_ratio": round(figures["idle_bytes_per_s"] / theirs, 4),
-    }
+        return in_loop(_measure(Path(name), shrink=4 if quick else 1))
 
 
 async def _measure(folder: Path, shrink: int) -> Figures:
-    async with _sites(folder, {}, TOPICS // shrink) as sites:
+    async with _sites(folder, TOPICS // shrink) as sites:
         return {
             "idle_bytes_per_s": await _idle_bytes_per_s(sites, IDLE_S / shrink),
             "failover_at_target_trips": await _fail_over(sites, "west", run_at="west"),
@@ -80,13 +70,8 @@ async def _measure(folder: Path, shrink: int) -> Figures:
         }
 
 
-async def _measure_release(folder: Path, environment: Mapping[str, str], shrink: int) -> float:
-    async with _sites(folder, environment, TOPICS // shrink) as sites:
-        return await _idle_bytes_per_s(sites, IDLE_S / shrink)
-
-
 @asynccontextmanager
-async def _sites(folder: Path, environment: Mapping[str, str], count: int) -> AsyncIterator[_Sites]:
+async def _sites(folder: Path, count: int) -> AsyncIterator[_Sites]:
     """Set up replicated topics with policies of their own, and only then make the link long."""
     async with AsyncExitStack() as stack:
         link = LongLink()
@@ -94,7 +79,7 @@ async def _sites(folder: Path, environment: Mapping[str, str], count: int) -> As
         urls = {}
         peer_urls = {}
         for name in ("east", "west"):
-            cluster = ProcessCluster(folder / name, brokers=1, environment=environment)
+            cluster = ProcessCluster(folder / name, brokers=1)
             await asyncio.to_thread(cluster.start)
             stack.callback(cluster.stop)
             stack.callback(cluster.kill, "broker-1")  # a clean stop would unload every topic

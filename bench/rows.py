@@ -50,7 +50,8 @@ ROWS: Final = (
         "distant-sites", "200 replicated topics over a link of 20 Mbit/s and 200 ms", distant_sites,
         (Target("stored_share", minimum=0.85), Target("quiet_max_trips", maximum=10),
          Target("grant_max_trips", maximum=10), Target("failover_at_target_trips", maximum=50),
-         Target("failover_at_source_trips", maximum=50), Target("idle_ratio", maximum=0.1)), runs=1,
+         Target("failover_at_source_trips", maximum=50), Target("idle_bytes_per_s", maximum=1_800)),
+        runs=1,
     ),
     Row(
         "owner-killed", "owner broker killed, until the next acknowledged publish",
