@@ -7,6 +7,14 @@ import os
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from typing import Final
+
+SIGNAL_CHECK_S: Final = 0.5
+"""The longest sleep of the main thread while a signal may stop it.
+
+Python runs a signal's handler only when that thread is awake. A signal does not wake it if it
+arrives just before the sleep, or at another thread.
+"""
 
 _waiting: dict[asyncio.Event, asyncio.AbstractEventLoop] = {}
 """The events to set on SIGTERM, each with its event loop.
@@ -27,12 +35,19 @@ def sigterm_event(loop: asyncio.AbstractEventLoop) -> Iterator[asyncio.Event]:
         yield event
         return
     _waiting[event] = loop
+    if asyncio._get_running_loop() is loop:
+        _keep_waking(loop, event)
     try:
         yield event
     finally:
         _waiting.pop(event, None)
         if not _waiting:
             _uninstall()
+
+
+def _keep_waking(loop: asyncio.AbstractEventLoop, event: asyncio.Event) -> None:
+    if event in _waiting:
+        loop.call_later(SIGNAL_CHECK_S, _keep_waking, loop, event)
 
 
 def _handle(_number: int, _frame: object) -> None:

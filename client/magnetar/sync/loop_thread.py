@@ -26,6 +26,7 @@ from magnetar.errors import (
     WrongEventLoop,
     made_before_fork,
 )
+from magnetar.handlers.sigterm import SIGNAL_CHECK_S
 
 MAX_POSTED: Final = 10_000
 
@@ -132,6 +133,9 @@ class LoopThread:
             return wait_in_greenlet(self.loop(), work)
         future = asyncio.run_coroutine_threadsafe(work, self.loop())
         try:
+            while not future.done():
+                with suppress(TimeoutError):
+                    future.exception(SIGNAL_CHECK_S)
             return future.result()
         except BaseException:
             future.cancel()

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import subprocess
+import sys
 import threading
 
 import pytest
@@ -110,3 +112,31 @@ with sigterm_event(asyncio.new_event_loop()):
 """,
         "",
     ) == ["-15"]
+
+
+IDLE_PROGRAM = """
+import asyncio, signal, threading, time
+from magnetar.handlers.sigterm import sigterm_event
+from magnetar.sync.loop_thread import THREAD
+
+def terminate():
+    time.sleep(0.2)
+    signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+
+async def main():
+    with sigterm_event(asyncio.get_running_loop()) as stop:
+        threading.Thread(target=terminate).start()
+        await stop.wait()
+
+def main_blocking():
+    with sigterm_event(THREAD.loop()) as stop:
+        threading.Thread(target=terminate).start()
+        THREAD.run(stop.wait())
+"""
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("call", ["asyncio.run(main())", "main_blocking()"])
+def test_a_signal_that_does_not_wake_the_main_thread_stops_an_idle_program(call):
+    """A signal has the same effect if it arrives just before the main thread begins to wait."""
+    subprocess.run([sys.executable, "-c", IDLE_PROGRAM + call], check=True, timeout=30)
