@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import subprocess
-import sys
 import threading
 
 import pytest
@@ -120,7 +118,7 @@ from magnetar.handlers.sigterm import sigterm_event
 from magnetar.sync.loop_thread import THREAD
 
 def terminate():
-    time.sleep(0.2)
+    time.sleep(0.2)  # so that the main thread is asleep
     signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
 
 async def main():
@@ -139,4 +137,4 @@ def main_blocking():
 @pytest.mark.parametrize("call", ["asyncio.run(main())", "main_blocking()"])
 def test_a_signal_that_does_not_wake_the_main_thread_stops_an_idle_program(call):
     """A signal has the same effect if it arrives just before the main thread begins to wait."""
-    subprocess.run([sys.executable, "-c", IDLE_PROGRAM + call], check=True, timeout=30)
+    assert run(f"{IDLE_PROGRAM}{call}\nprint('stopped')", "", limit_s=30) == ["stopped"]
