@@ -102,7 +102,7 @@ if TYPE_CHECKING:
     from magnetar.worker.app import App
     from magnetar.worker.outputs import Output
 
-__version__ = "0.7.0"
+__version__ = "0.8.0.dev0"
 
 __all__ = [
     "TOMBSTONE",

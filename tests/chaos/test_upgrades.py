@@ -35,7 +35,7 @@ from tests.zookeeper_server import running_zookeeper
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800)]
 
 ROOT, *TOKENS = (KEY.sign({"sub": role}) for role in ("root", "writer", "reader"))
-PREVIOUS = "0.6.0"
+PREVIOUS = "0.7.0"
 SHORT_WAIT = "import metadata.levels; metadata.levels.GONE_S = 15.0"
 """Shortens the ten minutes after which a cluster writes the new formats."""
 
@@ -183,7 +183,13 @@ def test_clients_continue_through_an_upgrade_and_the_way_back(tmp_path, stack, m
 
 @pytest.mark.parametrize(
     ("release", "ending"),
-    [("0.5.0", "killed"), ("0.4.0", "stopped"), ("0.3.0", "killed"), ("0.2.0", "stopped")],
+    [
+        ("0.6.0", "stopped"),
+        ("0.5.0", "killed"),
+        ("0.4.0", "stopped"),
+        ("0.3.0", "killed"),
+        ("0.2.0", "stopped"),
+    ],
 )
 def test_an_older_cluster_opens_whole_after_a_full_stop(tmp_path, stack, release, ending):
     ports = {} if release == "0.2.0" else ALL_PORTS

@@ -14,7 +14,7 @@ from server.local.processes import start, stop
 from tests.releases import unpack
 
 NAMESPACE = "public/default"
-PREVIOUS = "0.6.0"
+PREVIOUS = "0.7.0"
 
 
 @contextmanager

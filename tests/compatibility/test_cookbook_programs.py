@@ -8,6 +8,7 @@ import sys
 import pytest
 
 from tests import releases
+from tests.compatibility.mixed import PREVIOUS
 from tests.documented_programs import run, url
 
 __all__ = ["url"]
@@ -16,7 +17,7 @@ __all__ = ["url"]
 @pytest.mark.slow
 @pytest.mark.timeout(1_800)
 def test_each_program_still_runs(url, tmp_path):
-    releases.extract(releases.COMMITS["0.6.0"], tmp_path, "docs")
+    releases.extract(releases.COMMITS[PREVIOUS], tmp_path, "docs")
     programs = {
         tmp_path / f"{page.parent.name}_{page.stem}_{number}.py": program
         for folder in ("cookbook", "reference/behaviour")

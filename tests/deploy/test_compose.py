@@ -20,7 +20,7 @@ from tests.releases import extract
 from tests.support.waiting import eventually_blocking
 
 RELEASE = "558ad10"
-LAST_RELEASE = "de18130a"
+LAST_RELEASE = "bebb3e4d"
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.usefixtures("images")]
 

@@ -17,7 +17,7 @@ from magnetar.cli.server_packages import SERVER_PACKAGES
 from server.local.commands import ROOT
 from server.local.process_cluster import ProcessCluster
 
-LAST_RELEASE: Final = ("0.6.0", "de18130a")
+LAST_RELEASE: Final = ("0.7.0", "bebb3e4d")
 WITH_CLIENT: Final = {
     "magnetar": "",
     "kafka": " with Kafka's client",

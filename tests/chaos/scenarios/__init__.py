@@ -13,7 +13,7 @@ from tests.chaos.cluster import Feature, Layout
 from tests.chaos.scenarios import clients, crashes, disks, links, metadata, operations, sites
 from tests.chaos.site import Site
 
-RELEASE: Final = "de18130a3d2a843d0fe6934e80093466f0daea45"
+RELEASE: Final = "bebb3e4de2a574a334dbcc0d6a638108d08b1a6d"
 """The previous release."""
 
 

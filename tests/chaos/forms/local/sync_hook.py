@@ -12,9 +12,6 @@ import runpy
 import sys
 import time
 from pathlib import Path
-from typing import TextIO
-
-import magnetar
 
 _FAIL = "fail"
 
@@ -50,27 +47,10 @@ class SyncHook:
         return {Path(path): int(size) for size, path in lines}
 
     def install(self) -> None:
-        self.heal()
-        sizes = self._sizes.open("w", buffering=1)
-        if magnetar.__version__ == "0.6.0":  # its bookies sync after they write
-            self._hook_syncs(sizes)
-        else:
-            self._hook_direct_writes(sizes)
-
-    def _hook_syncs(self, sizes: TextIO) -> None:
-        real_sync = os.fdatasync
-
-        def sync(descriptor: int) -> None:
-            size = os.fstat(descriptor).st_size
-            self._suffer_fault()
-            real_sync(descriptor)
-            sizes.write(f"{size} {Path(f'/proc/self/fd/{descriptor}').resolve()}\n")
-
-        os.fdatasync = sync
-
-    def _hook_direct_writes(self, sizes: TextIO) -> None:
         from serverlib.runtime.file_disk import FileAppendFile
 
+        self.heal()
+        sizes = self._sizes.open("w", buffering=1)
         real_write, real_append = os.pwrite, FileAppendFile._append
 
         def write(descriptor: int, data: bytes, offset: int) -> int:
