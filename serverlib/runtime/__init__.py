@@ -5,6 +5,8 @@
 - `tls`: the TLS configuration of a server, reloaded when its certificate changes.
 - `tls_server`: a port that accepts both TLS and plain connections.
 - `file_disk`: a `Disk` backed by a real folder.
+- `folder_changes`: the order of the calls that create, replace and delete a file durably.
+- `append_layout`, `direct_writes`: arrange appends as whole sectors, and write them durably.
 - `file_reads`: reads files without blocking the event loop.
 - `object_store`: the `ObjectStore` interface.
 - `folder_store`: an `ObjectStore` backed by a real folder.

@@ -4,8 +4,8 @@
                       '---------- one write ----------'
 
 The *tail* is the used part of the last sector, which is written again unchanged. The zeros fill the
-write's last sector. A write that makes the file longer must also sync the file system's metadata,
-so after small appends it adds more zeros, into which the next appends fit.
+write's last sector. A write that makes the file longer must also sync the file's size (R30), so
+after small appends it adds more zeros, into which the next appends fit.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ class SectorWrite(NamedTuple):
     """The offset after the appended bytes."""
     stop: int
     """The offset after the zeros."""
+    lengthens: bool
+    """Whether the file becomes longer. Only a sync after the write makes its size durable."""
 
 
 class AppendLayout:
@@ -51,14 +53,16 @@ class AppendLayout:
         sector_bytes, added_bytes = self.sector_bytes, sum(map(len, parts))
         end = self.size_bytes + added_bytes
         stop = end + -end % sector_bytes
-        if stop > self._zeroed_until and added_bytes < SMALL_APPEND_BYTES:
+        lengthens = stop > self._zeroed_until
+        if lengthens and added_bytes < SMALL_APPEND_BYTES:
             stop += min(self._small_bytes, MAX_ZEROED_BYTES) // sector_bytes * sector_bytes
         offset = self.size_bytes - len(self._tail)
-        return SectorWrite(offset, [self._tail, *parts, _ZEROS[: stop - end]], end, stop)
+        written = [self._tail, *parts, _ZEROS[: stop - end]]
+        return SectorWrite(offset, written, end, stop, lengthens)
 
     def written(self, write: SectorWrite) -> None:
         """Move the end past a write that is durable."""
-        _, parts, end, stop = write
+        _, parts, end, stop, _ = write
         tail, tail_bytes, number = b"", end % self.sector_bytes, len(parts) - 1
         while missing_bytes := tail_bytes - len(tail):
             number -= 1

@@ -1,4 +1,8 @@
-"""Writes whole sectors to a file, synchronously and past the page cache.
+"""Writes whole sectors to a file, durably and past the page cache (R30).
+
+A write with `O_DSYNC` needs only one system call, but is trusted only within the file's size and on
+a block device. Some kernels sync before they store a new size, and FUSE may only pass the flag on.
+Every other write is followed by a sync.
 
 All calls block, and raise OSError. Where the file system or the operating system has no direct
 writes, the same writes go through the page cache.
@@ -14,12 +18,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from magnetar.runtime.file_sync import sync_data
 from serverlib.runtime.append_layout import MAX_SECTOR_BYTES, SectorWrite
 
 BUFFER_BYTES: Final = 9 << 20
 """Room for a bookie's largest ordinary commit. Anything larger takes several system calls."""
 _USUAL_SECTOR_BYTES: Final = 4096
 _BLOCK_DEVICES: Final = Path("/sys/dev/block")
+_MOUNTS: Final = Path("/proc/self/mountinfo")
 _DIRECT: Final[int] = getattr(os, "O_DIRECT", 0)
 
 
@@ -44,37 +50,62 @@ def sector_bytes_of(device: int) -> int:
     return _USUAL_SECTOR_BYTES
 
 
-class DirectWriter:
-    """A descriptor whose writes are synced when they return. Writers may share one buffer."""
+def obeys_synchronous_writes(device: int) -> bool:
+    """Return whether Linux itself runs the file system, on a block device."""
+    number = f"{os.major(device)}:{os.minor(device)}"
+    try:
+        mounts = _MOUNTS.read_text(errors="replace").splitlines()
+    except OSError:
+        return False
+    is_fuse = any(f" {number} " in mount and " - fuseblk" in mount for mount in mounts)
+    return (_BLOCK_DEVICES / number).exists() and not is_fuse
 
-    def __init__(self, path: Path, buffer: memoryview) -> None:
-        self.descriptor = os.open(path, os.O_WRONLY | os.O_DSYNC | os.O_CLOEXEC)
+
+class DirectWriter:
+    """Writes to one file. Writers may share one buffer."""
+
+    def __init__(self, path: Path, buffer: memoryview, device: int) -> None:
         self._buffer = buffer
+        self._plain = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
+        self._synchronous = self._plain
+        try:
+            if obeys_synchronous_writes(device):
+                self._synchronous = os.open(path, os.O_WRONLY | os.O_DSYNC | os.O_CLOEXEC)
+        except OSError:
+            self.close()
+            raise
         self._is_direct = False
         with suppress(OSError):  # the file system has no direct writes
             self._set_direct(bool(_DIRECT))
 
     def write(self, write: SectorWrite) -> None:
-        """Copy the parts to aligned memory, and write them."""
+        """Copy the parts to aligned memory, and write them. `complete` must follow."""
+        descriptor = self._plain if write.lengthens else self._synchronous
         buffer, offset, used = self._buffer, write.offset, 0
         for part in write.parts:
             while (end := used + len(part)) > BUFFER_BYTES:
                 whole, room = memoryview(part), BUFFER_BYTES - used
                 buffer[used:], part = whole[:room], whole[room:]
-                self._write_fully(buffer, offset)
+                self._write_fully(descriptor, buffer, offset)
                 offset, used = offset + BUFFER_BYTES, 0
             buffer[used:end] = part
             used = end
-        self._write_fully(buffer[:used], offset)
+        self._write_fully(descriptor, buffer[:used], offset)
+
+    def complete(self, write: SectorWrite) -> None:
+        """Make the write durable. Unlike the write itself, this must not be tried again."""
+        if write.lengthens or self._synchronous == self._plain:
+            sync_data(self._plain)
 
     def close(self) -> None:
-        descriptor, self.descriptor = self.descriptor, -1
-        os.close(descriptor)
+        for descriptor in {self._plain, self._synchronous}:
+            os.close(descriptor)
+        self._plain = self._synchronous = -1
 
-    def _write_fully(self, data: memoryview, offset: int) -> None:
+    def _write_fully(self, descriptor: int, data: memoryview, offset: int) -> None:
         while data:
             try:
-                count = os.pwrite(self.descriptor, data, offset)
+                count = os.pwrite(descriptor, data, offset)
             except OSError as error:
                 if error.errno != errno.EINVAL or not self._is_direct:
                     raise
@@ -84,6 +115,7 @@ class DirectWriter:
                 data, offset = data[count:], offset + count
 
     def _set_direct(self, is_direct: bool) -> None:
-        flags = fcntl.fcntl(self.descriptor, fcntl.F_GETFL) & ~_DIRECT
-        fcntl.fcntl(self.descriptor, fcntl.F_SETFL, flags | _DIRECT if is_direct else flags)
+        for descriptor in {self._plain, self._synchronous}:
+            flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & ~_DIRECT
+            fcntl.fcntl(descriptor, fcntl.F_SETFL, flags | _DIRECT if is_direct else flags)
         self._is_direct = is_direct

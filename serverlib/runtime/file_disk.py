@@ -24,11 +24,12 @@ from typing import Any, Final
 
 from magnetar.errors import CorruptRecord, DiskFailure
 from magnetar.runtime.disk import AppendFile, ByteRange, DiskFull, OnAppended, OutOfResources
-from magnetar.runtime.file_sync import complete_synced_write, sync_file, sync_folder
+from magnetar.runtime.file_sync import make_folder, sync_file, sync_folder
 from magnetar.runtime.network import Buffer
 from serverlib.runtime.append_layout import AppendLayout
 from serverlib.runtime.direct_writes import DirectWriter, aligned_buffer, sector_bytes_of
 from serverlib.runtime.file_reads import FileReads, read_fully
+from serverlib.runtime.folder_changes import SYSTEM_CALLS, create_file, remove_file, replace_file
 
 _LOCK_NAME: Final = ".lock"
 _NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
@@ -138,7 +139,7 @@ class _Descriptors:
 class FileAppendFile(AppendFile):
     """An append-only file that the disk's thread writes at explicit offsets.
 
-    It has one descriptor for reads, and another from an append until it is truncated. Both may be
+    It has one descriptor for reads, and others from an append until it is truncated. All may be
     closed while the file is idle, and are reopened on demand.
     """
 
@@ -192,7 +193,7 @@ class FileAppendFile(AppendFile):
         Raises CorruptRecord and OutOfResources.
         """
         try:
-            return read_fully(self._opened(), *self._within(offset, length))
+            return self._reads.read_now(self._path, self._opened(), *self._within(offset, length))
         except OSError as error:
             raise self._unreadable(offset, error) from error
 
@@ -289,7 +290,7 @@ class FileAppendFile(AppendFile):
                 return self._append(parts)
             raise DiskFull(f"cannot write {self._name}: the disk is full") from error
         try:
-            complete_synced_write(writer.descriptor)
+            writer.complete(write)
         except OSError as error:
             raise self._failure("sync", error) from error
         layout.written(write)
@@ -298,11 +299,12 @@ class FileAppendFile(AppendFile):
     def _begin_appending(self) -> tuple[DirectWriter, AppendLayout]:
         size_bytes = self._size_bytes
         try:
-            sector_bytes = sector_bytes_of(os.fstat(self._descriptor).st_dev)
+            device = os.fstat(self._descriptor).st_dev
+            sector_bytes = sector_bytes_of(device)
             tail_bytes = size_bytes % sector_bytes
             tail = read_fully(self._descriptor, size_bytes - tail_bytes, tail_bytes)
             layout = AppendLayout(sector_bytes, size_bytes, tail)
-            self._appending = DirectWriter(self._path, self._buffer), layout
+            self._appending = DirectWriter(self._path, self._buffer, device), layout
         except OSError as error:
             raise self._failure("open", error) from error
         return self._appending
@@ -333,7 +335,8 @@ class FileDisk:
         """
         self._descriptors = _Descriptors(open_files)
         self._root = root
-        root.mkdir(parents=True, exist_ok=True)
+        make_folder(root)
+        sync_folder(root)  # the last process may have been killed before its own sync (R30)
         self._lock = _locked(root / _LOCK_NAME)
         self._thread = _DiskThread(f"disk-{root.name}")
         self._remover = _DiskThread(f"unlink-{root.name}")
@@ -348,10 +351,11 @@ class FileDisk:
     def names(self, prefix: str = "") -> list[str]:
         """Return the sorted names of the files that start with `prefix`, without recursing."""
         folder, separator, _ = prefix.rpartition("/")
-        path = self._root / folder
-        if not path.is_dir():
+        try:
+            with os.scandir(self._root / folder) as items:
+                names = [folder + separator + item.name for item in items if item.is_file()]
+        except FileNotFoundError, NotADirectoryError:  # no other error shows that there are none
             return []
-        names = [folder + separator + item.name for item in os.scandir(path) if item.is_file()]
         return sorted(name for name in names if name.startswith(prefix) and name != _LOCK_NAME)
 
     async def create(self, name: str) -> FileAppendFile:
@@ -362,16 +366,9 @@ class FileDisk:
         path = self._path(name)
 
         def make() -> int:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644)
-            try:
-                sync_file(descriptor)
-                sync_folder(path.parent)
-            except OSError:
-                os.close(descriptor)
-                path.unlink(missing_ok=True)
-                raise
-            return descriptor
+            make_folder(path.parent)
+            create_file(SYSTEM_CALLS, path)
+            return os.open(path, os.O_RDWR | os.O_CLOEXEC)
 
         descriptor = await self._thread.run(lambda: _translated(f"create {name}", make))
         return self._file(name, path, descriptor)
@@ -431,15 +428,8 @@ class FileDisk:
 
 def write_durably(path: Path, content: bytes, mode: int = 0o666) -> None:
     """Replace a small file atomically and durably. Raises OSError."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    draft = path.with_name(path.name + ".new")
-    draft.touch(mode)
-    with draft.open("wb") as file:
-        file.write(content)
-        file.flush()
-        sync_file(file.fileno())
-    draft.replace(path)
-    sync_folder(path.parent)
+    make_folder(path.parent)
+    replace_file(SYSTEM_CALLS, path, content, mode)
 
 
 def _remove(path: Path) -> None:
@@ -453,8 +443,7 @@ def _remove(path: Path) -> None:
         file = None
         with contextlib.suppress(OSError):  # then the unlink frees it
             file = stack.enter_context(path.open("r+b", buffering=0))
-        path.unlink(missing_ok=True)
-        sync_folder(path.parent)
+        remove_file(SYSTEM_CALLS, path)
         if file is None or os.fstat(file.fileno()).st_nlink:  # a backup may have linked it
             return
         size_bytes = file.seek(0, os.SEEK_END)

@@ -8,6 +8,7 @@ the device, which is cheaper than a switch of threads. All other reads run on th
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import threading
 from collections.abc import Callable, Sequence
@@ -82,6 +83,22 @@ class FileReads:
             )
         return found
 
+    def read_now(self, path: Path, descriptor: int, offset: int, length: int) -> bytes:
+        """Read a range that the file has, and block meanwhile. Raises OSError."""
+        try:
+            return read_fully(descriptor, offset, length)
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            # The page cache fails all of a large page for one bad sector, even megabytes (R29).
+            parts = []
+            for start in range(offset, offset + length, MAX_BYTES_ON_LOOP):
+                part_bytes = min(MAX_BYTES_ON_LOOP, offset + length - start)
+                if (part := self._direct.read(path, start, part_bytes)) is None:
+                    raise
+                parts.append(bytes(part))
+            return b"".join(parts)
+
     def close(self) -> None:
         """Wait for the reads in progress, and stop the threads."""
         self._threads.shutdown()
@@ -114,7 +131,7 @@ class FileReads:
                 with self._one_at_a_time if gives_way else nullcontext():
                     place = span.offset, span.length
                     data = self._direct.read(path, *place) if span.is_direct else None
-                    found += span.split(data or read_fully(descriptor, *place))
+                    found += span.split(data or self.read_now(path, descriptor, *place))
         finally:
             os.close(descriptor)
         return found

@@ -30,19 +30,25 @@ def sync_data(descriptor: int) -> None:
         sync_file(descriptor)
 
 
-def complete_synced_write(descriptor: int) -> None:
-    """Make a write durable that was made with `O_DSYNC`. Only macOS has anything left to do."""
-    if _full_sync_command() is not None:
-        sync_file(descriptor)
-
-
 def sync_folder(path: Path) -> None:
-    """Sync a folder's entries."""
+    """Sync a folder's entries. Windows cannot open a folder, so nothing happens there."""
+    if sys.platform == "win32":
+        return
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         sync_file(descriptor)
     finally:
         os.close(descriptor)
+
+
+def make_folder(path: Path, mode: int = 0o777) -> None:
+    """Create a folder and its missing parents, and sync the entry of each."""
+    if path.is_dir():
+        return
+    if path.parent != path:
+        make_folder(path.parent)
+    path.mkdir(mode, exist_ok=True)
+    sync_folder(path.parent)
 
 
 def needs_drive_flush() -> bool:

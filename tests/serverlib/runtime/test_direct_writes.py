@@ -1,4 +1,4 @@
-"""An append is one synchronous write of whole sectors, whatever the file system does (R25)."""
+"""An append is one durable write of whole sectors, whatever the file system does (R25, R30)."""
 
 import errno
 import fcntl
@@ -97,32 +97,97 @@ def test_the_alignment_is_that_of_the_device(
     assert sector_bytes_of(os.makedev(8, 1)) == expected
 
 
-async def test_an_append_is_one_synchronous_write_and_direct_where_possible(
-    file, tmp_path, monkeypatch
-):
-    try:
-        os.close(os.open(tmp_path / "log", os.O_RDONLY | os.O_DIRECT))
-        expected = os.O_DSYNC | os.O_DIRECT
-    except OSError:
-        expected = os.O_DSYNC
-    calls = []
+@pytest.fixture
+def mount(tmp_path, monkeypatch):
+    """Return a function that says what the system knows about the device of `tmp_path`."""
+    device = tmp_path.stat().st_dev
+    number = f"{os.major(device)}:{os.minor(device)}"
+    monkeypatch.setattr(direct_writes, "_BLOCK_DEVICES", tmp_path / "block")
+    monkeypatch.setattr(direct_writes, "_MOUNTS", tmp_path / "mounts")
+
+    def describe(kind, has_device):
+        (tmp_path / "mounts").write_text(f"25 1 {number} / /data rw shared:1 - {kind} /dev/x rw\n")
+        if has_device:
+            (tmp_path / "block" / number).mkdir(parents=True)
+
+    return describe
+
+
+async def calls_of_appends(file, monkeypatch, sizes):
+    """Return for each append whether it has made the file longer, and its calls."""
+    calls, appends = [], []
 
     def write(descriptor, *arguments):
-        calls.append(flags_of(descriptor) & (os.O_DSYNC | os.O_DIRECT))
+        calls.append("synchronous write" if flags_of(descriptor) & os.O_DSYNC else "write")
         return REAL_WRITE(descriptor, *arguments)
 
     monkeypatch.setattr(os, "pwrite", write)
-    for name in ("fsync", "fdatasync"):
-        monkeypatch.setattr(os, name, calls.append)
-    for number in range(20):
-        await file.append_and_sync([b"%03d" % number] * 100)
-        assert file.read_at(300 * number + 297, 10) == b"%03d" % number, "the cache is not stale"
+    monkeypatch.setattr(os, "fdatasync", lambda _: calls.append("sync"))
+    for number, size in enumerate(sizes):
+        before = file._path.stat().st_size
+        await file.append_and_sync([bytes([number]) * size])
+        assert file.read_at(file.size_bytes - 1, 10) == bytes([number]), "the cache is not stale"
+        appends.append((file._path.stat().st_size > before, *calls))
+        calls.clear()
+    return appends
 
-    assert calls == [expected] * 20
+
+async def test_R30_on_a_block_device_only_a_longer_file_needs_a_sync(file, mount, monkeypatch):
+    mount("ext4", has_device=True)
+
+    appends = await calls_of_appends(file, monkeypatch, [300] * 100 + [20_000] * 5 + [300] * 20)
+
+    assert set(appends) == {(True, "write", "sync"), (False, "synchronous write")}
+
+
+@pytest.mark.parametrize(("kind", "has_device"), [("fuse.s3", False), ("fuseblk", True)])
+async def test_R30_other_file_systems_are_asked_to_sync_each_write(
+    file, mount, monkeypatch, kind, has_device
+):
+    mount(kind, has_device)
+
+    appends = await calls_of_appends(file, monkeypatch, [300] * 50)
+
+    assert set(appends) == {(True, "write", "sync"), (False, "write", "sync")}
+
+
+async def test_writes_are_direct_where_possible(file, tmp_path, monkeypatch):
+    try:
+        os.close(os.open(tmp_path / "log", os.O_RDONLY | os.O_DIRECT))
+        expected = os.O_DIRECT
+    except OSError:
+        expected = 0
+    flags = []
+
+    def write(descriptor, *arguments):
+        flags.append(flags_of(descriptor) & os.O_DIRECT)
+        return REAL_WRITE(descriptor, *arguments)
+
+    monkeypatch.setattr(os, "pwrite", write)
+    for _ in range(20):
+        await file.append_and_sync([b"m" * 300])
+
+    assert flags == [expected] * 20
+
+
+async def test_a_read_that_the_page_cache_fails_goes_to_the_device(file, tmp_path, monkeypatch):
+    await file.append_and_sync([content := random.Random(1).randbytes(3 << 20)])
+    try:
+        os.close(os.open(tmp_path / "log", os.O_RDONLY | os.O_DIRECT))
+    except OSError:
+        pytest.skip("this file system has no direct reads")
+
+    def fail(*_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(os, "pread", fail)
+
+    assert file.read_at(5, 4 << 20) == content[5:]
+    assert await file.read_ranges([(70_000, 100)]) == [content[70_000:70_100]]
 
 
 @pytest.mark.parametrize("refused_call", ["fcntl", "pwrite"])
-async def test_a_file_system_that_refuses_direct_writes_gets_synchronous_ones(
+async def test_a_file_system_that_refuses_direct_writes_gets_cached_ones(
     file, monkeypatch, refused_call
 ):
     real_control = fcntl.fcntl
@@ -133,7 +198,7 @@ async def test_a_file_system_that_refuses_direct_writes_gets_synchronous_ones(
         return real_control(descriptor, command, flags)
 
     def write(descriptor, *arguments):
-        if flags_of(descriptor) & (os.O_DIRECT | os.O_DSYNC) != os.O_DSYNC:
+        if flags_of(descriptor) & os.O_DIRECT:
             raise OSError(errno.EINVAL, "Invalid argument")
         return REAL_WRITE(descriptor, *arguments)
 
@@ -194,7 +259,9 @@ async def test_a_failed_write_is_fatal_and_never_tried_again(file, monkeypatch):
         await file.append_and_sync([b"never"])
 
 
-async def test_macos_flushes_the_drive_after_each_write_and_a_failure_is_fatal(file, monkeypatch):
+async def test_macos_flushes_the_drive_after_each_write_and_a_failure_is_fatal(
+    file, mount, monkeypatch
+):
     real_control, flushed = fcntl.fcntl, []
 
     def control(descriptor, command, *arguments):

@@ -92,7 +92,7 @@ async def test_a_disk_of_many_files_keeps_few_open(tmp_path: Path) -> None:
     files = [await disk.create(f"log-{number}") for number in range(20)]
     for number, file in enumerate(files):
         await file.append_and_sync([b"%d" % number])
-    assert before < descriptors_in(tmp_path) <= before + 2 * 4
+    assert before < descriptors_in(tmp_path) <= before + 3 * 4
     assert [file.read_at(0, 10) for file in files] == [b"%d" % number for number in range(20)]
     await files[0].append_and_sync([b" again"])
     assert files[0].read_at(0, 10) == b"0 again"
