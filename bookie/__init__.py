@@ -37,7 +37,8 @@ Startup:
 Background work:
 
 - ``garbage``: removes the data of deleted ledgers
-- ``compaction``: rewrites files that consist mostly of deleted data
+- ``compaction``: chooses the files that consist mostly of deleted data
+- ``mover``: copies the live entries of such files, and deletes the files
 - ``read_turns``: limits reads to leave time for writes
 - ``repair``: finds lost or damaged entries and copies them from other bookies
 

@@ -17,7 +17,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from bookie.compaction import CompactionResult, Compactor
+from bookie.compaction import Compactor
+from bookie.mover import CompactionResult
 from bookie.storage import BookieStorage
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MetadataError, StorageError

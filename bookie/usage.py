@@ -6,6 +6,7 @@ sum of each file, and the counters that changed last.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import AsyncIterator, Container
 from itertools import islice
 from typing import Final
@@ -27,6 +28,7 @@ class Usage:
 
     def __init__(self) -> None:
         self._file_bytes: dict[FileId, int] = {}
+        self._deleted_bytes: Counter[FileId] = Counter()
         self._cached: dict[tuple[FileId, LedgerId], int] = {}
         self._ledgers: set[LedgerId] = set()
         self._knows_all_ledgers = False
@@ -43,6 +45,10 @@ class Usage:
     def file_bytes(self, file_id: FileId) -> int:
         """Return the number of bytes in the file that belong to undeleted ledgers."""
         return self._file_bytes.get(file_id, 0)
+
+    def deleted_bytes(self, file_id: FileId) -> int:
+        """Return the size of the file's entries whose ledgers were deleted since the start."""
+        return self._deleted_bytes[file_id]
 
     async def in_file(self, file_id: FileId) -> AsyncIterator[LedgerId]:
         """Yield the ledgers that have bytes in the file, each ready for lookups in the index."""
@@ -64,8 +70,11 @@ class Usage:
     def write(self, batch: IndexBatch) -> None:
         """Write a batch to the index, with the counters that its records and deletions change."""
         forgotten = dict.fromkeys(batch.forgotten)
+        deleted: list[tuple[FileId, int]] = []
         for pair, size_bytes in batch.added_bytes.items():
-            if pair[1] not in forgotten:
+            if pair[1] in forgotten:
+                deleted.append((pair[0], size_bytes))
+            else:
                 before = self._cached.get(pair) or self._index.usage(*pair)
                 batch.usage[pair] = before + size_bytes
                 self._grow(batch, pair[0], size_bytes)
@@ -77,11 +86,16 @@ class Usage:
             for file_id, size_bytes in self._index.usage_of_ledger(ledger_id):
                 batch.usage[file_id, ledger_id] = 0
                 self._grow(batch, file_id, -size_bytes)
+                deleted.append((file_id, size_bytes))
         self._index.write(batch)
+        for file_id, size_bytes in deleted:
+            self._deleted_bytes[file_id] += size_bytes
         self._written(batch)
 
     async def drop_files(self, *, kept: Container[FileId]) -> None:
         """Remove the counters of all other files."""
+        for file_id in [file_id for file_id in self._deleted_bytes if file_id not in kept]:
+            del self._deleted_bytes[file_id]
         for file_id in [file_id for file_id in self._file_bytes if file_id not in kept]:
             rows = self._index.usage_of_file(file_id)
             while page := [*islice(rows, ITEMS_PER_TURN)]:

@@ -13,6 +13,7 @@ import pytest
 from bookie.compaction import Compactor
 from bookie.garbage import TOMBSTONE_AGE_MS, GarbageCollector
 from bookie.log import files_record
+from bookie.mover import Mover
 from bookie.storage import BookieStorage
 from ledger.wire import Status
 from magnetar.ids import LedgerId
@@ -209,7 +210,7 @@ async def test_a_fence_older_than_the_compacted_files_survives() -> None:
 
 async def test_compaction_carries_a_bounded_number_of_states_at_once(monkeypatch) -> None:
     """Each deleted ledger has a state for a day, so their number follows the rate of deletions."""
-    monkeypatch.setattr("bookie.compaction.CARRIED_AT_ONCE", 4)
+    monkeypatch.setattr("bookie.mover.CARRIED_AT_ONCE", 4)
     fenced = range(2, 20)
     async with harness(SMALL_FILES) as it:
         for ledger in fenced:
@@ -242,8 +243,8 @@ async def test_compaction_keeps_few_objects_for_each_entry_that_it_moves(monkeyp
         for entry in range(3):
             await it.add(request(entry, bytes(1 << 20), ledger=1))
         await it.indexed()
-        monkeypatch.setattr("bookie.compaction._COMMIT_RECORDS", 100)
-        write_run, added = Compactor._write_run, []
+        monkeypatch.setattr("bookie.mover._COMMIT_RECORDS", 100)
+        write_run, added = Mover._write_run, []
 
         async def counted(*arguments):
             before = sys.getallocatedblocks()
@@ -251,7 +252,7 @@ async def test_compaction_keeps_few_objects_for_each_entry_that_it_moves(monkeyp
             added.append(sys.getallocatedblocks() - before)
             return moved
 
-        monkeypatch.setattr(Compactor, "_write_run", counted)
+        monkeypatch.setattr(Mover, "_write_run", counted)
 
         result = await collector(it, Metadata(2)).collect()
 
@@ -554,7 +555,7 @@ async def test_crashes_between_many_compactions_lose_neither_entries_nor_fences(
 ) -> None:
     """Files that are dead, half dead and alive, of before and after the last start."""
     if seed % 2:  # compaction finds the live entries through the index
-        monkeypatch.setattr("bookie.compaction._LOOKUP_BYTES", 0)
+        monkeypatch.setattr("bookie.mover._LOOKUP_BYTES", 0)
     chance = random.Random(seed)
     limits = dataclasses.replace(SMALL_FILES, file_bytes=4_000)
     async with harness(limits) as it:

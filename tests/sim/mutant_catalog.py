@@ -302,7 +302,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "run_keeps_its_zeros",
         "R25: a listed run ends in zeros, which the next start takes for damage",
-        ("bookie/compaction.py", "await run.trim()", "pass"),
+        ("bookie/mover.py", "await run.trim()", "pass"),
         workload="log",
     ),
     _mutant(
@@ -539,7 +539,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "group_moved_as_its_first_entry",
         "R22: after a compaction, the other entries of a group point into a deleted file",
-        ("bookie/compaction.py", "one.offset, one.entry_ids)", "one.offset, one.entry_ids[:1])"),
+        ("bookie/mover.py", "one.offset, one.entry_ids)", "one.offset, one.entry_ids[:1])"),
         workload="log",
     ),
     _mutant(
