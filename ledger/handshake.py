@@ -43,11 +43,8 @@ _ERROR = struct.Struct(">BQB")
 
 RECORD_ADDS: Final = 16
 """The feature bit for ADD_RECORDS frames. A side that lacks it is too old, and is refused."""
-FEATURES: Final = 15 | RECORD_ADDS
-"""The protocol features that this version supports, as a bit mask.
-
-Every release with `RECORD_ADDS` has the four lower bits too, but release 0.6 still reads them.
-"""
+FEATURES: Final = RECORD_ADDS
+"""The protocol features that this version supports, as a bit mask. The lower bits are reserved."""
 
 
 class HandshakeState(Enum):

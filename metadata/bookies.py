@@ -49,7 +49,7 @@ class BookieRegistration:
     lost_after_ms: int = 0
     """How long it waits before it copies the entries of a bookie that is down, or 0 if unknown."""
     release: str = ""
-    """The bookie's version. Release 0.6 does not announce it."""
+    """The bookie's version. It is empty for a bookie that is too old."""
 
 
 def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:

@@ -57,7 +57,7 @@ class BrokerRegistration:
     unreachable_bookies: tuple[str, ...] = field(default=(), kw_only=True)
     """The registered bookies to which the broker cannot connect."""
     release: str = field(default="", kw_only=True)
-    """The broker's version. Release 0.6 does not announce it."""
+    """The broker's version. It is empty for a broker that is too old."""
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
 
     @property

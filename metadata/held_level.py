@@ -47,7 +47,12 @@ async def read_hold(store: MetadataStore) -> Hold | None:
 
 
 async def has_level_started(store: MetadataStore, clock: Clock) -> bool:
-    """Return whether the brokers may write this release's formats. Raises MetadataError."""
+    """Return whether the brokers may write formats that the previous release cannot read.
+
+    Raises MetadataError.
+    """
+    if LEVEL == MINIMUM:
+        return False
     brokers, hold = await BrokerRepository(store).list(), await read_hold(store)
     if any(one.level < LEVEL for one in brokers):
         return False

@@ -14,25 +14,11 @@ from magnetar.runtime.clock import Clock
 
 FIRST_LEVEL: Final = 1
 """The format version of release 0.1.0. It is assumed for a registration without a `level` field."""
-RECIPIENTS: Final = 16
-"""The format version from which a redriven message can be for one subscription only."""
-REPLICATED_DEAD_LETTERS: Final = 16
-"""The format version from which a topic stores the acknowledgements that wait for a dead letter."""
-SEPARATE_USERS: Final = 16
-"""The format version from which users of a tenant and of the cluster with one name are separate."""
-ENDED_SESSIONS: Final = 16
-"""The format version from which brokers store the console's sessions that have ended."""
-SCHEDULE_KEYS: Final = 17
-"""The format version from which a delayed message can replace another with the same key."""
-PASSED_MESSAGES: Final = 17
-"""The format version from which topics store why subscriptions and groups have passed messages."""
-LAG_STARTS: Final = 17
-"""The format version from which a partition stores the lag of a group that has no commit in it."""
 LEVEL: Final = 17
 """The newest format version that this release can read."""
-MINIMUM: Final = 15
+MINIMUM: Final = 17
 """The oldest format version that this release writes, which is the previous release's newest."""
-MINIMUM_RELEASE: Final = "0.6"
+MINIMUM_RELEASE: Final = "0.7"
 UPGRADE_REMEDY: Final = (
     f"upgrade all servers to {MINIMUM_RELEASE} first, or stop all servers once and start them with"
     " the new release"
@@ -50,6 +36,14 @@ class HasLevel(Protocol):
 
     @property
     def level(self) -> int: ...
+
+
+def is_previous_release(version: str) -> bool:
+    """Return whether a version, such as "0.7.1", belongs to `MINIMUM_RELEASE`.
+
+    The level does not tell, because a release without new formats has that of the previous one.
+    """
+    return version.startswith(f"{MINIMUM_RELEASE}.")
 
 
 def common_level(processes: Iterable[HasLevel]) -> int:

@@ -8,7 +8,7 @@ from magnetar.runtime.clock import Clock
 from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.brokers import BrokerRegistration, BrokerRepository
 from metadata.held_level import read_hold
-from metadata.levels import GONE_S, LEVEL, MINIMUM, MINIMUM_RELEASE, UPGRADE_REMEDY
+from metadata.levels import GONE_S, MINIMUM, MINIMUM_RELEASE, UPGRADE_REMEDY, is_previous_release
 from metadata.store import MetadataStore
 
 
@@ -33,7 +33,9 @@ async def why_too_old(store: MetadataStore, clock: Clock) -> str:
             f" {UPGRADE_REMEDY} (a killed server stays registered until its session ends)"
         )
     # Only brokers of the previous release obey such a hold, so it means nothing after a full stop.
-    if any(one.level < LEVEL for one in brokers) and (hold := await read_hold(store)):
+    if any(is_previous_release(one.release) for one in brokers) and (
+        hold := await read_hold(store)
+    ):
         left_s = GONE_S - hold.gone_s(clock)
         if hold.level < MINIMUM and left_s > 0:
             return (

@@ -63,7 +63,7 @@ class UserRecord:
     tags: tuple[str, ...] | None = None
     """Those from RabbitMQ's management API or an import, or None. Access control ignores them."""
     is_separate: bool = False
-    """False for a user that was created below the level `SEPARATE_USERS`."""
+    """False for a user that was created below format level 16."""
 
     def access_key(self, name: str) -> AccessKeyRecord | None:
         return next((one for one in self.access_keys if one.name == name), None)

@@ -12,7 +12,6 @@ Modules, in reading order:
 - `garbage_collection`: when a process collects garbage
 - `memory_limit`: the default memory budget, from the limit of the container
 - `configuration`: combines settings from flags, the environment and files
-- `former_keys`: the former keys of settings, for the errors that refuse them
 - `security`: builds TLS, access control and logins from options
 - `object_stores`: opens the stores for offloading and backups from options
 - `advertised`: chooses the address that a process advertises

@@ -17,7 +17,6 @@ from broker.settings import BrokerSettings
 from magnetar.errors import InvalidArgument
 from magnetar.setting import Number, RawSetting, Setting, internal_limits_of, settings_of
 from metadata.limits import MetadataLimits
-from server.former_keys import FORMER_OPTIONS, FORMER_SETTINGS
 
 BOOKIE_IN_STANDALONE: Final = "bookie."
 """The prefix of bookie settings in a standalone server. Broker settings have no prefix there."""
@@ -39,8 +38,6 @@ _INTERNAL_LIMITS: Final = {
     for process, classes in _CLASSES.items()
 }
 DEFAULT: Final = "default"
-MAX_EXPLAINED_KEYS: Final = 30
-"""Further outdated keys are only named, because a longer error would lose its middle."""
 MIN_SIMILARITY: Final = 0.8
 """The minimum similarity (0 to 1) between an unknown environment variable and a known one for the
 unknown name to be reported as a typo.
@@ -61,11 +58,9 @@ class EffectiveSetting:
 def configured(process: str, *sources: Iterable[RawSetting]) -> dict[str, EffectiveSetting]:
     """Return all settings of a process by key. Later sources override earlier ones.
 
-    Raises InvalidArgument for an unknown key, a value out of bounds, or values that conflict. The
-    keys of earlier releases are all reported in one error.
+    Raises InvalidArgument for an unknown key, a value out of bounds, or values that conflict.
     """
     values = [given for source in sources for given in source]
-    _refuse_outdated(process, values)
     effective = {one.key: EffectiveSetting(one, one.default) for one in PROCESSES[process]}
     accepted = _accepted(process)
     for given in values:
@@ -124,7 +119,7 @@ def from_environment(
     InvalidArgument if an unknown variable looks like a misspelling of a known variable. Any other
     unknown variable only causes a warning, because it may belong to another program.
     """
-    keys = {variable(process, key): key for key in (*_accepted(process), *_outdated(process))}
+    keys = {variable(process, key): key for key in _accepted(process)}
     public = [variable(process, one.key) for one in PROCESSES[process]]
     others, prefix = {*options}, variable(process, "")
     for name, value in environment.items():
@@ -143,35 +138,6 @@ def from_environment(
 def _accepted(process: str) -> dict[str, Setting]:
     public = {one.key: one for one in PROCESSES[process]}
     return public | {INTERNAL + one.key: one for one in _INTERNAL_LIMITS[process]}
-
-
-def _outdated(process: str) -> dict[str, str]:
-    """Map each key that only earlier releases accept to its current key, or to "" without one."""
-    current = {one.key: "" for one in _INTERNAL_LIMITS[process]}
-    current |= {one.key: one.key for one in PROCESSES[process]}
-    former = {
-        prefix + old: current[prefix + new]
-        for old, new in FORMER_SETTINGS.items()
-        for prefix in ("", BOOKIE_IN_STANDALONE)
-        if prefix + new in current
-    }
-    return {one.key: "" for one in _INTERNAL_LIMITS[process]} | former | FORMER_OPTIONS
-
-
-def _refuse_outdated(process: str, values: Iterable[RawSetting]) -> None:
-    outdated = _outdated(process)
-    found = [(key, given.where) for given in values if (key := plain_key(given.key)) in outdated]
-    lines = [f"{len(found)} keys are outdated:"] if len(found) > 1 else []
-    for key, where in found[:MAX_EXPLAINED_KEYS]:
-        if not (current := outdated[key]):
-            lines.append(f"{where}: {key} is no longer a setting, and can be deleted")
-        else:
-            name = variable(process, current) if where == variable(process, key) else current
-            lines.append(f"{where}: {key} was renamed; write {name} instead")
-    if others := found[MAX_EXPLAINED_KEYS:]:
-        lines.append(f"and also: {', '.join(key for key, _ in others)}")
-    if lines:
-        raise InvalidArgument("\n  ".join(lines))
 
 
 def _unknown(process: str, key: str) -> str:

@@ -54,6 +54,7 @@ from tenants.expiry_periods import with_policies
 from tenants.global_order import check_partitions_keep_order
 from tenants.policies import (
     CREATED_BY_KAFKA,
+    LARGE_MESSAGE_SIZE,
     MESSAGE_SIZE,
     Level,
     TopicPolicies,
@@ -61,7 +62,6 @@ from tenants.policies import (
     checked_from_store,
     checked_to_store,
     has_kafka_default,
-    with_message_size_split,
 )
 from tenants.roles import check_roles
 from tenants.spellings import check_holders, with_copies, without_copies
@@ -645,7 +645,9 @@ def _changed(
         and has_kafka_default(kept)
     ):
         del kept[CREATED_BY_KAFKA]  # or else the value would not count as set
-    return with_message_size_split(kept) if MESSAGE_SIZE in changes else kept
+    if MESSAGE_SIZE in changes:
+        kept.pop(LARGE_MESSAGE_SIZE, None)
+    return kept
 
 
 async def change_in_order[Result](

@@ -39,9 +39,9 @@ OLD_MAX_MESSAGE_SIZE_BYTES: Final = 8 << 20
 """The maximum before release 0.4."""
 MESSAGE_SIZE: Final = "max_message_size_bytes"
 LARGE_MESSAGE_SIZE: Final = "max_large_message_size_bytes"
-"""The stored field with a `max_message_size_bytes` above the maximum of release 0.3.
+"""The field in which releases up to 0.7 stored a `max_message_size_bytes` above that maximum.
 
-The policy's own field then has that maximum. This one counts only while that is so, because release
+The policy's own field then has the maximum. This one counts only while that is so, because release
 0.3 kept it when it changed the policy.
 """
 EXPIRY_SUSPENDED: Final = "expiry_suspended"
@@ -56,8 +56,6 @@ DEFAULT_RETENTION_MINUTES: Final = {
 """The retention that each of these policies gives a topic for which none is set."""
 KAFKA_RETENTION_MINUTES: Final = DEFAULT_RETENTION_MINUTES[RETENTION_FOR_KAFKA]
 CREATED_BY_KAFKA: Final = "created_by_kafka"
-KAFKA_TOPIC: Final = {CREATED_BY_KAFKA: True, "retention_minutes": KAFKA_RETENTION_MINUTES}
-"""What a topic stores for Kafka's default. Only older brokers and peers obey the second field."""
 MAX_LAG_MS: Final = INT64_MAX // 2
 MINUTE_MS: Final = 60_000
 KIB: Final = 1024
@@ -1048,16 +1046,12 @@ def checked_from_store(stored: Mapping[str, object], level: Level) -> dict[str, 
 
 
 def has_kafka_default(stored: Mapping[str, object]) -> bool:
-    """Return whether a topic's stored `retention_minutes` is only Kafka's default."""
-    return all(stored.get(name) == value for name, value in KAFKA_TOPIC.items())
+    """Return whether a topic's stored `retention_minutes` is only Kafka's default.
 
-
-def with_message_size_split(policies: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the policies as they are stored after a change of `max_message_size_bytes`."""
-    stored = {name: value for name, value in policies.items() if name != LARGE_MESSAGE_SIZE}
-    if (size_bytes := stored.get(MESSAGE_SIZE, 0)) > OLD_MAX_MESSAGE_SIZE_BYTES:
-        stored |= {MESSAGE_SIZE: OLD_MAX_MESSAGE_SIZE_BYTES, LARGE_MESSAGE_SIZE: size_bytes}
-    return stored
+    Releases up to 0.7 stored that default beside `created_by_kafka`.
+    """
+    minutes = stored.get("retention_minutes")
+    return stored.get(CREATED_BY_KAFKA) is True and minutes == KAFKA_RETENTION_MINUTES
 
 
 def parse_changes(texts: Iterable[str]) -> dict[str, PolicyValue | None]:

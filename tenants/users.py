@@ -28,7 +28,6 @@ from magnetar.errors import (
 )
 from magnetar.topic import check_name
 from metadata import paths
-from metadata.levels import SEPARATE_USERS
 from metadata.store import MetadataStore, child_names
 from metadata.tenants import TenantRepository
 from metadata.users import (
@@ -135,7 +134,6 @@ class UserAdministration:
     def __init__(
         self,
         store: MetadataStore,
-        level: Callable[[], int],
         random: Random | None = None,
         *,
         cipher: SecretCipher | None = None,
@@ -146,7 +144,6 @@ class UserAdministration:
         self._random = random or SystemRandom()
         self._thread = ThreadPoolExecutor(1, "new-passwords")
         self._store = store
-        self._level = level
         self._users = UserRepository(store)
         self._tenants = TenantRepository(store)
         self._rights = UserRights(store)
@@ -165,7 +162,7 @@ class UserAdministration:
         """Create a user with either a password or a hash, of an export or of another system.
 
         With `overwrite`, an existing user gets the password and the groups, and keeps its tags.
-        Raises ResourceExists, InvalidArgument at `max_users`, or NotSupported during an upgrade.
+        Raises ResourceExists, or InvalidArgument at `max_users`.
         """
         name, checked = user_name(name), checked_groups(groups)
         check_tags(tags or ())
@@ -408,9 +405,10 @@ class UserAdministration:
 
     async def _create(self, record: UserRecord) -> UserRecord:
         limit = (await self._check_tenant(record.tenant)).max_users
-        record = replace(record, is_separate=self._level() >= SEPARATE_USERS)
-        if not await user_exists(self._users, record.tenant, record.name):
-            await self._separate(record)
+        record = replace(record, is_separate=True)
+        if not record.tenant and not await user_exists(self._users, "", record.name):
+            # Otherwise it would get the rights of the tenants' users that have its name.
+            await self._rights.free_plain_name(record.name)
 
         async def put() -> None:
             if limit:
@@ -432,22 +430,6 @@ class UserAdministration:
                 await self._users.delete(record.tenant, record.name)
             raise
         return record
-
-    async def _separate(self, new: UserRecord) -> None:
-        """Keep a new user from getting the rights of another user that has its name."""
-        if new.is_separate:
-            if not new.tenant:
-                await self._rights.free_plain_name(new.name)
-        elif (
-            await user_exists(self._users, "", new.name)
-            if new.tenant
-            else await self._rights.tenants_with_user(new.name)
-        ):
-            raise NotSupported(
-                f"cannot create a second user {quoted(new.name)} during an upgrade, because older"
-                " brokers would give it the rights of the first; choose another name, or try again"
-                " ten minutes after all brokers were upgraded"
-            )
 
     async def _check_room(self, new: UserRecord, limit: int) -> None:
         """Raise InvalidArgument if the tenant is at its limit, unless the user already exists."""

@@ -108,7 +108,6 @@ class Broker:
         self.topic_subscriptions = parts.topic_subscriptions
         self.epoch_progress = parts.epoch_progress
         self.topic_scanner = parts.topic_scanner
-        self.format_level = parts.site.level
         self.balancer = parts.balancer
         self.offset_mirror = parts.offset_mirror
         self.by_offset = parts.offset_requests

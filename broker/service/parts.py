@@ -222,7 +222,6 @@ class BrokerParts:
             limits=limits,
             clock=clock,
             random=context.random,
-            level=self._common_level,
             topic_record=self.catalog.existing,
             deletion_mark=DeletionMarks(context.store).get,
             until_reached=self.epoch_progress.until_reached,
@@ -246,7 +245,7 @@ class BrokerParts:
             features=self.features,
             site=self.site,
             tenant_quotas=self._tenant_quotas,
-            level=self._common_level,
+            level=self.format_level,
         )
         meters = MeterRegistry(settings.metrics, clock)
         self.factory = TopicFactory(shared, meters, self._topic_closed)
@@ -334,7 +333,7 @@ class BrokerParts:
             registry=self.registry,
             on_abandoned=self.schedule_scanner.released,
             rules_digest=lambda policies: rules_digest(
-                policies, self._common_level(), deadline_settings
+                policies, self.format_level(), deadline_settings
             ),
         )
         self.topic_scanner = TopicScanner(
@@ -391,7 +390,7 @@ class BrokerParts:
             unload=self.claims.unload,
             peers=context.peers,
             cache=self.cache,
-            level=self._common_level,
+            level=self.format_level,
         )
         self.balancer = Balancer(
             membership=self.membership,
@@ -613,7 +612,8 @@ class BrokerParts:
         self.registry.abandon_all()
         self._context.on_replaced(error)
 
-    def _common_level(self) -> int:
+    def format_level(self) -> int:
+        """Return the newest level of the stored formats that all brokers can read."""
         brokers, me = self.directory.all(), self.membership.registration
         # The directory may not show this broker yet, and an empty one means the minimum.
         return self.level.update(brokers if brokers or me is None else (me,))

@@ -333,7 +333,7 @@ class Subscribing:
 
     async def _write(self, *records: StateRecord) -> None:
         state = self._topic.state
-        *earlier, last = filter(state.is_readable_by_all, records)
+        *earlier, last = records
         for record in earlier:
             state.write(record, lambda _error: None)  # a failure also fails the last one
         await done(partial(state.write, last))

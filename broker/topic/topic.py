@@ -417,12 +417,6 @@ class Topic:
                 f"{f'member {member!r} of ' if member else ''}subscription {group!r} of"
                 f" {self._name} no longer exists; create it again, or name a topic with --to"
             )
-        if peers := self.replication.peers_without_recipients():
-            return NotSupported(
-                f"a redrive to one subscription of {self._name} needs this release on all servers"
-                f" of cluster {peers[0]}; to publish to all subscriptions of a topic, name it with"
-                " --to"
-            )
         if (wanted := skipping_filter([one.filter for one in found], batch)) is not None:
             return NotSupported(
                 f"subscription {group_of(recipient)!r} of {self._name} now has the {wanted}, which"

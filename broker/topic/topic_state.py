@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable
 
@@ -21,10 +20,6 @@ from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.producer_access import ProducerAccess
 from broker.topic.state.recipients import MessagesAddressed
 from broker.topic.state.record_format import FeatureRecord
-from broker.topic.state.replication_records import (
-    AcknowledgementsWithheld,
-    DeadLettersShared,
-)
 from broker.topic.state.replication_state import ReplicationState
 from broker.topic.state.schedule_positions import SchedulePositions
 from broker.topic.state.state_records import (
@@ -65,7 +60,6 @@ from ledger.state_snapshot import BYTES_PER_RECORD
 from magnetar.entry import MAX_MESSAGES_A_BATCH, parse_header, parse_prefix, transaction_of
 from magnetar.errors import LedgerClosed, MagnetarError
 from magnetar.ids import EntryId, LedgerId
-from metadata.levels import PASSED_MESSAGES, RECIPIENTS, REPLICATED_DEAD_LETTERS
 
 _log = logging.getLogger(__name__)
 
@@ -91,7 +85,6 @@ class TopicState:
         self._log = log
         self._features = features
         self._records = context.features.records
-        self.level = context.level
         self._limits = limits = context.limits
         self._make = make
         self._on_failed = on_failed
@@ -109,7 +102,6 @@ class TopicState:
         self._checkpoint_ordinal = 0
         self._since_entries = 0
         self._since_bytes = 0
-        self._stores_passed = False
         self.snapshots = Snapshots(log, limits, self._encoded_snapshot)
 
     async def load(self) -> None:
@@ -287,7 +279,6 @@ class TopicState:
                 | InputsAborted()
                 | MessagesPassed()
             ):
-                self._stores_passed |= isinstance(record, MessagesPassed)
                 subscription = self.subscriptions.get(record.name)
                 if subscription is not None:  # it may have been deleted during the write
                     subscription.restore(record)
@@ -303,13 +294,7 @@ class TopicState:
 
         A write error is passed to `on_done`. It also closes the topic, unless it is LedgerClosed,
         which means that the topic is already closing.
-
-        During a rolling upgrade, a record is not written if older brokers cannot read it. The older
-        brokers must still be able to load the topic.
         """
-        if not self.is_readable_by_all(record):
-            asyncio.get_running_loop().call_soon(on_done, None)
-            return
 
         def written(result: object) -> None:
             error = result if isinstance(result, MagnetarError) else None
@@ -319,17 +304,6 @@ class TopicState:
 
         self._log.managed.state.append(self._records.encode(record), written)
         self.snapshots.check()
-
-    def is_readable_by_all(self, record: StateRecord) -> bool:
-        """Return whether `write` stores a record. If not, it confirms that one at once."""
-        if type(record) is MessagesPassed:  # a history that is stored must stay up to date
-            self._stores_passed = self._stores_passed or self.level() >= PASSED_MESSAGES
-            return self._stores_passed
-        if type(record) is MessagesAddressed:
-            return self.level() >= RECIPIENTS
-        if type(record) is AcknowledgementsWithheld or type(record) is DeadLettersShared:
-            return self.level() >= REPLICATED_DEAD_LETTERS
-        return True
 
     def entries_stored(self, count: int, size_bytes: int) -> None:
         """Count stored entries, and write a checkpoint if enough was stored since the last one."""
@@ -367,7 +341,7 @@ class TopicState:
         self._log.transactions.checkpointed()
         for marked in self._log.priorities.changes():
             self.write(marked, lambda _error: None)
-        for addressed in self._log.recipients.changes() if self.level() >= RECIPIENTS else ():
+        for addressed in self._log.recipients.changes():
             self.write(addressed, lambda _error: None)
         if self.unknown_outcomes:
             for ranges in range_records(0, self.unknown_outcomes.between()):
@@ -446,10 +420,7 @@ class TopicState:
         return records
 
     def _encoded_snapshot(self) -> list[bytes]:
-        return [
-            self._records.encode(record)
-            for record in filter(self.is_readable_by_all, self.snapshot())
-        ]
+        return [self._records.encode(record) for record in self.snapshot()]
 
     async def compact(self) -> None:
         """Replace the state ledgers with a new one that begins with a snapshot."""

@@ -107,9 +107,6 @@ ACCESS_OPTIONS: Final = (
         " enforced; can be repeated.",
     ),
     *_LOGIN_OPTIONS,
-    # It has no effect here, but servers of 0.6 need it, and share command lines and files with
-    # these during an upgrade.
-    option("protect-limits", bool, False, hidden=True),
 )
 SECRETS_KEY: Final = text(
     "secrets-key",

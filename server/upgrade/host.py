@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from broker.service.doctor.server_rules import release_of
 from magnetar import __version__
 from magnetar.errors import (
     ConnectionLoss,
@@ -23,7 +22,7 @@ from magnetar.errors import (
 )
 from magnetar.runtime.clock import SystemClock
 from metadata.held_level import has_level_started
-from metadata.levels import LEVEL, MINIMUM_RELEASE
+from metadata.levels import LEVEL, is_previous_release
 from server.upgrade import program
 from server.upgrade.start_check import Server
 from server.upgrade.turns import Turns
@@ -61,7 +60,7 @@ async def _is_ready(server: Server) -> bool:
 
 
 async def _check_way_back(server: Server, release: str) -> None:
-    if release.startswith(f"{MINIMUM_RELEASE}."):
+    if is_previous_release(release):
         async with server.session() as store:
             if await has_level_started(store, SystemClock()):
                 raise InvalidArgument(
@@ -132,7 +131,7 @@ class Upgrade:
     async def _verify(self, unit: Unit, server: Server) -> str:
         async with server.session() as store:
             found = await Turns(store).registration(server.kind, server.id)
-        release = found and (release_of(found) or "an unknown release")
+        release = found and (found.release or "an unknown release")
         is_done = self._is_done(await asyncio.to_thread(unit.pid))
         if not (found and is_done and (self.undo or release == __version__)):
             raise RequestFailed(

@@ -275,5 +275,5 @@ async def test_a_client_without_record_adds_is_refused_with_the_remedy(monkeypat
         client = await connect(server, shake=False)
 
         await client.until("closed")
-        assert "or tool is older than release 0.6; upgrade all servers" in str(client.error)
+        assert "or tool is older than release 0.7; upgrade all servers" in str(client.error)
         assert server.links_refused == 1

@@ -65,7 +65,7 @@ async def test_a_consumer_that_cannot_read_all_formats_is_told_to_upgrade(format
                 reply = await stub.Consume([pb.ConsumeRequest(open=opening)]).read()
 
         assert reply.error.code == pb.NOT_SUPPORTED
-        assert reply.error.message.endswith("upgrade the SDK to release 0.6 or newer")
+        assert reply.error.message.endswith("upgrade the SDK to release 0.7 or newer")
         assert not [*topic.subscription_names()]
 
 

@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,7 +18,7 @@ import pytest
 
 import magnetar
 from magnetar import AuthenticationToken, sync
-from magnetar.errors import NotSupported
+from metadata.levels import LEVEL, MINIMUM
 from server.local.commands import tree_environment
 from server.local.ports import LOOPBACK
 from server.local.process_cluster import ProcessCluster
@@ -36,7 +37,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800)]
 
 ROOT, *TOKENS = (KEY.sign({"sub": role}) for role in ("root", "writer", "reader"))
 PREVIOUS = "0.7.0"
-SHORT_WAIT = "import metadata.levels; metadata.levels.GONE_S = 15.0"
+SHORT_WAIT_S = 15.0
+SHORT_WAIT = f"import metadata.levels; metadata.levels.GONE_S = {SHORT_WAIT_S}"
 """Shortens the ten minutes after which a cluster writes the new formats."""
 
 
@@ -142,8 +144,6 @@ def test_clients_continue_through_an_upgrade_and_the_way_back(tmp_path, stack, m
     older = unpack(PREVIOUS, tmp_path / "release")
     cluster = cluster_of(older, tmp_path, stack, **ALL_PORTS)
     subprocess.run(**client_of(cluster, "prepare", ROOT), check=True)
-    admin = stack.enter_context(superuser_of(cluster)).admin
-    admin.users.create("twin", "a long password", tenant="")
     traffic = Traffic([one(cluster, stack, *TOKENS) for one in (OlderSdk, *FAMILIES)], stack)
     workloads = [traffic, Tellers(cluster.service_url, ROOT, tmp_path, stack)]
 
@@ -158,19 +158,11 @@ def test_clients_continue_through_an_upgrade_and_the_way_back(tmp_path, stack, m
             assert version_of(cluster, name).startswith(version)
             wait_for_progress()
 
-    def has_old_formats() -> bool:
-        try:
-            admin.users.create("twin", "a long password", tenant="public")
-        except NotSupported:
-            return True
-        return False
-
     wait_for_progress()
     replace_each(tree_environment(), magnetar.__version__)
-    assert has_old_formats()
     replace_each(older, PREVIOUS)
     replace_each(with_short_wait(tmp_path / "site"), magnetar.__version__)
-    until_no_problem(has_old_formats)
+    time.sleep(SHORT_WAIT_S if LEVEL > MINIMUM else 0)
     for name in cluster.broker_names:  # each recovers the topics in the new formats
         cluster.kill(name)
         wait_for_progress()
@@ -217,14 +209,14 @@ def test_an_older_cluster_opens_whole_after_a_full_stop(tmp_path, stack, release
 
 
 def test_new_servers_wait_until_a_broker_that_is_too_old_has_stopped(tmp_path, stack):
-    cluster = cluster_of(unpack("0.5.0", tmp_path / "release"), tmp_path, stack, bookies=1)
+    cluster = cluster_of(unpack("0.6.0", tmp_path / "release"), tmp_path, stack, bookies=1)
     replaced = ("bookie-1", "broker-1")
     stop(cluster.children[name] for name in replaced)
     cluster.environment |= tree_environment()
 
     starting = stack.enter_context(ThreadPoolExecutor()).submit(cluster.start_again, *replaced)
 
-    warning = "are registered: broker broker-2; upgrade all servers to 0.6 first"
+    warning = "are registered: broker broker-2; upgrade all servers to 0.7 first"
     for name in replaced:
         until_no_problem(lambda name=name: warning not in cluster.children[name].log_end())
     assert not starting.done()

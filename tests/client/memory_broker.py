@@ -24,7 +24,7 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_error
 from magnetar.wire.frames import decode_batches
 from magnetar.wire.options import SERVER_OPTIONS
-from magnetar.wire.releases import REQUIRED_FEATURES
+from magnetar.wire.releases import OLDEST_RELEASE
 from tests.client.memory_subscription import (
     LEDGER_ID,
     LinkDropped,
@@ -200,7 +200,7 @@ class MemoryBroker:
 
     async def hello(self, _request: bytes, _context: object) -> bytes:
         return pb.HelloReply(
-            protocol_version=1, broker_id="b", features=REQUIRED_FEATURES
+            protocol_version=1, broker_id="b", server_version=OLDEST_RELEASE
         ).SerializeToString()
 
     async def list_schemas(self, _request: bytes, _context: object) -> bytes:

@@ -1,4 +1,4 @@
-"""A running cluster of 0.6.0 closes its metadata with its own commands, and is then upgraded."""
+"""A running cluster of the previous release closes its metadata, and is then upgraded."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from magnetar.errors import Unauthorized
 from metadata.cluster import read_cluster
 from server.local.commands import magnetar, tree_environment
 from server.local.process_cluster import ProcessCluster
-from server.local.processes import ProcessFailed
 from server.security import Security
 from tests.broker.access.guarded import KEY, SECRET
 from tests.chaos.traffic import read_log
+from tests.compatibility.mixed import PREVIOUS
 from tests.releases import unpack
 from tests.server.commands import RUN_LIMIT_S
 from tests.server.load import TOPIC, Load
@@ -38,14 +38,17 @@ def test_no_send_fails_while_the_metadata_is_closed_and_the_servers_are_upgraded
     tmp_path, monkeypatch, store
 ):
     monkeypatch.setenv("MAGNETAR_TOKEN", KEY.sign({"sub": "root"}))
-    older = {**unpack("0.6.0", tmp_path / "release"), "CLUSTER_KEY": SECRET}
+    older = {**unpack(PREVIOUS, tmp_path / "release"), "CLUSTER_KEY": SECRET}
     login, url = f"--metadata-credentials={login_file(tmp_path)}", ""
     with ExitStack() as stack:
         if store == "zookeeper":
             zookeeper = stack.enter_context(running_zookeeper(tmp_path / "zookeeper", (LOGIN,)))
-            url = f"zk://{zookeeper.address}"  # without a chroot, as in the guide of 0.6.0
+            url = f"zk://{zookeeper.address}"  # without a chroot
         cluster = ProcessCluster(
-            tmp_path / "cluster", metadata_url=url, environment=older, broker_options=ACCESS
+            tmp_path / "cluster",
+            metadata_url=url,
+            environment=older,
+            broker_options=(*ACCESS, "--allow-open-metadata"),
         )
         url = stack.enter_context(cluster).metadata_url
         leaked = asyncio.run(cluster_key(url))
@@ -59,12 +62,6 @@ def test_no_send_fails_while_the_metadata_is_closed_and_the_servers_are_upgraded
             subprocess.run(command, env=os.environ | older, check=True, timeout=RUN_LIMIT_S)
 
         with Load(cluster.service_url, "load") as load:
-            cluster.environment |= tree_environment()
-            with pytest.raises(ProcessFailed, match="to close the metadata"):
-                cluster.restart("broker-1")
-            cluster.environment |= older
-            restart("broker-1")
-
             if store == "served":
                 restart("metadata", login, "--access-control=log", "--superuser=root")
             for name in (*cluster.bookie_names, *cluster.broker_names):

@@ -1,10 +1,10 @@
-"""Dead letters at a site of this tree, beside a site of release 0.6.0."""
+"""Dead letters at a site of this tree, beside a site of the previous release."""
 
 from __future__ import annotations
 
 import pytest
 
-from magnetar import Client
+from magnetar import Client, InitialPosition
 from tests.broker.redriving import fail, waiting
 from tests.compatibility.mixed import (
     NAMESPACE,
@@ -23,23 +23,21 @@ def urls(tmp_path):
         yield {"old": old, "new": new}
 
 
-async def test_the_older_site_gets_dead_letters_and_no_redrive_that_it_would_spread(urls):
+async def test_the_older_site_gets_dead_letters_and_gives_a_redriven_one_to_its_recipient(urls):
     async with Client(urls["old"]) as old, Client(urls["new"]) as new:
         await join({"old": old, "new": new}, urls, "new")
         await new.admin.policies.set({"replicate_subscriptions": True}, namespace=NAMESPACE)
         await (await new.create_producer("t")).send(b"poison")
         await eventually(lambda: is_connected(new))
+        await old.admin.subscriptions.create("t", "other", InitialPosition.Earliest)
         await fail(new, "t", "s", 1)
         await eventually(lambda: waiting(old, DEAD, "redrive"), ["poison"])
 
-        report = await new.redrive(DEAD)
-        assert (report.moved, report.refused) == (0, 1)
-        assert "needs this release on all servers of cluster old" in report.problem
+        assert (await new.redrive(DEAD)).moved == 1
 
-        async with Client(f"{urls['new']};{urls['old']}") as both:
-            assert (await both.redrive(DEAD, to="t")).moved == 1
         await eventually(lambda: waiting(old, "t", "s"), ["poison"])
-        assert await waiting(old, DEAD, "redrive") == []
+        await eventually(lambda: waiting(old, DEAD, "redrive"), [])
+        assert await waiting(old, "t", "other") == ["poison"]
 
 
 async def is_connected(client: Client) -> bool:

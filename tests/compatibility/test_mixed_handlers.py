@@ -1,4 +1,4 @@
-"""Handlers that keep the order after a failure, beside handlers and brokers of release 0.6.0."""
+"""Handlers that keep the order after a failure, beside the previous release."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def old_release(tmp_path_factory):
 
 
 @pytest.fixture(scope="module", params=["old", "new"])
-def broker(request, old_release, tmp_path_factory):
+def url(request, old_release, tmp_path_factory):
     folder, port = tmp_path_factory.mktemp("server"), free_port()
     command = magnetar("standalone", f"--data={folder / 'data'}", f"--port={port}")
     command.append(f"--http-port={free_port()}")
@@ -54,7 +54,7 @@ def broker(request, old_release, tmp_path_factory):
     child = start("server", command, folder / "server.log", environment)
     try:
         child.wait_until_ready(READY)
-        yield request.param, f"magnetar://{LOOPBACK}:{port}"
+        yield f"magnetar://{LOOPBACK}:{port}"
     finally:
         stop([child])
 
@@ -77,8 +77,7 @@ async def old_handler(environment, *arguments):
 
 @pytest.mark.parametrize("hold", [None, True])
 @pytest.mark.parametrize("first", ["old", "new"])
-async def test_old_and_new_handlers_share_a_subscription(broker, old_release, first, hold):
-    release, url = broker
+async def test_old_and_new_handlers_share_a_subscription(url, old_release, first, hold):
     topic, handled = f"{first}-{hold}", []
     async with Client(url) as client:
         options = {"hold_failed_keys": hold, "negative_ack_redelivery_delay_ms": 50}
@@ -102,10 +101,7 @@ async def test_old_and_new_handlers_share_a_subscription(broker, old_release, fi
                 producer.send(b"%d" % number, partition_key=key)
             await eventually(lambda: len(handled), len(KEYS))
 
-            if release == "old" and hold:  # that broker lets other keys pass a held one
-                assert sorted(handled, key=lambda n: KEYS[n] or "") == [1, 4, 0, 3, 2, 5]
-            else:
-                assert handled == list(range(len(KEYS)))
+            assert handled == list(range(len(KEYS)))
             if first == "new":
                 await client.stop_listeners()
                 await producer.send(b"100")

@@ -1,4 +1,4 @@
-"""Messages that are sent again, between the SDK and the broker of this release and of 0.6.0."""
+"""Messages that are sent again, between an SDK and a broker of different releases."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.parametrize(("old", "result"), [("sdk", "InvalidArgument"), ("broker", "MessageId")])
-def test_repeats_keep_their_ids_and_only_a_new_broker_compares_them(tmp_path, old, result):
+@pytest.mark.parametrize("old", ["sdk", "broker"])
+def test_repeats_keep_their_ids_and_are_compared(tmp_path, old):
     environments = {"sdk": tree_environment(), "broker": tree_environment()}
     environments[old] = unpack(PREVIOUS, tmp_path)
     with ProcessCluster(tmp_path / "c", brokers=1, environment=environments["broker"]) as cluster:
@@ -43,4 +43,4 @@ def test_repeats_keep_their_ids_and_only_a_new_broker_compares_them(tmp_path, ol
             [sys.executable, "-c", PROGRAM, cluster.service_url], env=environments["sdk"], text=True
         )
 
-    assert printed.split() == [result, "MessageId"]
+    assert printed.split() == ["SequenceConflict", "MessageId"]

@@ -1,13 +1,14 @@
-"""Schedule keys beside a site or a broker of release 0.6.0 (N2)."""
+"""Schedule keys beside a site or a broker of the previous release (N2)."""
 
 from __future__ import annotations
 
 import asyncio
+from itertools import permutations
 
 import pytest
 
 from magnetar import Client, InitialPosition
-from magnetar.errors import NotSupported
+from tests.compatibility.draining import serve_at
 from tests.compatibility.mixed import join, new_broker, old_cluster, site
 from tests.support.waiting import eventually
 
@@ -20,8 +21,8 @@ def send(producer, payload: bytes):
     return producer.send(payload, deliver_after=3_600, schedule_key=payload[:1].decode())
 
 
-async def waiting(client: Client, topic: str = "t") -> list[int]:
-    return [one.sequence_id for one in (await client.admin.schedule.list(topic)).messages]
+async def waiting(client: Client) -> list[int]:
+    return [one.sequence_id for one in (await client.admin.schedule.list("t")).messages]
 
 
 async def test_the_older_site_delivers_only_the_last_message_of_each_key(tmp_path):
@@ -45,29 +46,16 @@ async def test_the_older_site_delivers_only_the_last_message_of_each_key(tmp_pat
                 assert (received, await waiting(client)) == ([b"b1", b"c2", b"a3"], [])
 
 
-async def test_no_key_is_stored_while_an_older_broker_could_take_the_topic(tmp_path):
+async def test_a_key_replaces_the_message_that_the_other_release_has_stored(tmp_path):
     with old_cluster(tmp_path) as cluster, new_broker(cluster) as url:
         async with Client(url) as client:
-            for number in range(32):
-                producer = await client.create_producer(topic := f"t{number}")
-                if (await client.admin.topics.get(topic)).owner == "new":
-                    break
-            await producer.send(b"without a key", deliver_after=3_600)
-            with pytest.raises(NotSupported, match="upgrade"):
-                await send(producer, b"a1")
-
-            await client.admin.brokers.drain("new")
-
-            assert await waiting(client, topic) == [0]
-
-
-async def test_an_old_broker_gets_no_names(tmp_path):
-    with old_cluster(tmp_path) as cluster:
-        async with Client(cluster.service_url) as client:
             producer = await client.create_producer("t")
-            with pytest.raises(NotSupported, match="too old to replace"):
-                await send(producer, b"a1")
-            with pytest.raises(NotSupported):
-                await producer.cancel(schedule_key="a")
+            for number, brokers in enumerate(permutations(("broker-1", "new"))):
+                await serve_at(client.admin, *brokers)
+                await send(producer, b"a%d" % number)
+            assert await waiting(client) == [1]
 
-            assert await client.admin.schedule.count("t") == 0
+            await serve_at(client.admin, "broker-1", "new")
+            await send(producer, b"a2")
+
+            assert await waiting(client) == [2]

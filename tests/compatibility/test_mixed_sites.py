@@ -25,7 +25,7 @@ from tests.sim.kafka import wire
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
-REMEDY = "upgrade all brokers of that cluster to release 0.6 or newer"
+REMEDY = "upgrade all brokers of that cluster to release 0.7 or newer"
 
 
 async def fail_over(client, target):
@@ -56,8 +56,6 @@ async def test_a_failover_brings_values_groups_and_acls(tmp_path, source, target
             await join({source: active, target: standby}, urls, source)
             await active.admin.policies.set({"replicate_subscriptions": True}, namespace=NAMESPACE)
             await active.admin.acls.create(NAMESPACE, [denial])
-            # Release 0.6.0 may send messages before the settings, which this one then refuses.
-            await eventually(lambda: standby.admin.acls.list(NAMESPACE), (denial,), timeout_s=90)
             async with await active.create_producer("prices") as producer:
                 await producer.send(b"1", partition_key="apple")
             await active.admin.topics.compact("prices")
@@ -72,13 +70,14 @@ async def test_a_failover_brings_values_groups_and_acls(tmp_path, source, target
             done = await fail_over(active, target)
 
             assert (done.gaps, done.warnings) == ((), ())
+            assert await standby.admin.acls.list(NAMESPACE) == (denial,)
             async with await standby.create_table_view("prices") as prices:
                 assert dict(prices) == {"apple": b"1"}
 
 
 async def test_a_site_and_a_broker_of_an_older_release_are_refused(tmp_path):
-    with site(tmp_path, "old", release="0.5.0") as old_url, site(tmp_path, "new") as new_url:
-        environment = tree_environment() | unpack("0.5.0", tmp_path / "release")
+    with site(tmp_path, "old", release="0.6.0") as old_url, site(tmp_path, "new") as new_url:
+        environment = tree_environment() | unpack("0.6.0", tmp_path / "release")
 
         async def at_old(line: str) -> str:
             command = magnetar(*line.split(), f"--url={old_url}")
@@ -87,7 +86,7 @@ async def test_a_site_and_a_broker_of_an_older_release_are_refused(tmp_path):
             )
 
         async with Client(old_url) as old, Client(new_url) as new:
-            with pytest.raises(NotSupported, match=f"release 0.5.0, which is too old; {REMEDY}"):
+            with pytest.raises(NotSupported, match=f"release 0.6.0, which is too old; {REMEDY}"):
                 await old.create_producer("t")
             await new.admin.clusters.rename("new")
             await new.admin.clusters.create("old", old_url)
@@ -96,16 +95,11 @@ async def test_a_site_and_a_broker_of_an_older_release_are_refused(tmp_path):
             await at_old("admin clusters rename old")
             await at_old(f"admin clusters create new {new_url}")
             await at_old(f"admin policies set replication_clusters=old,new --namespace={NAMESPACE}")
-            await at_old("produce t -m old")
 
             async def remedies() -> list[str]:
                 found = await new.admin.diagnose()
                 return [one.remedy for one in found if "replication to old" in one.problem]
 
-            async def is_refused_at_old() -> bool:
-                return REMEDY in await at_old("admin topics stats t --json")
-
             await eventually(remedies, [REMEDY], timeout_s=90)
-            await eventually(is_refused_at_old, timeout_s=90)
             stats = await new.admin.topics.stats("t")
             assert (stats.messages, stats.replication[0].backlog_messages) == (1, 1)

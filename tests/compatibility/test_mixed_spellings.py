@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from magnetar import AuthenticationBasic, AuthenticationToken, Client
-from magnetar.errors import NotSupported, Unauthorized
+from magnetar.errors import Unauthorized
 from server.local.commands import READY, magnetar, tree_environment
 from server.local.ports import LOOPBACK, free_port
 from server.local.process_cluster import ProcessCluster
@@ -36,7 +36,7 @@ def urls(tmp_path):
                 port = free_port()
                 command = magnetar("broker", "--metadata", cluster.metadata_url, *ACCESS)
                 command += (f"--port={port}", f"--http-port={free_port()}")
-                command += ["--allow-open-metadata"] if name == "new" else []
+                command += ["--allow-open-metadata"]
                 log = cluster.directory / f"{name}.log"
                 children.append(start(name, command, log, {**environment, "CLUSTER_KEY": SECRET}))
                 children[-1].wait_until_ready(READY)
@@ -58,26 +58,18 @@ async def allowed_is(expected: bool, urls: list[str], user: str) -> bool:
     return answers == {expected}
 
 
-async def test_two_older_users_of_one_name_keep_the_grant_that_they_share(urls):
+@pytest.mark.parametrize("step", [1, -1], ids=["old first", "new first"])
+async def test_users_of_one_name_that_each_release_has_created_share_no_grant(urls, step):
     root = AuthenticationToken(KEY.sign({"sub": "root"}))
     async with (
-        Client(urls[0], authentication=root) as old,
-        Client(urls[1], authentication=root) as new,
+        Client(urls[::step][0], authentication=root) as first,
+        Client(urls[::step][1], authentication=root) as second,
     ):
-        await old.admin.topics.create("orders")
-        for tenant in ("", "public"):
-            await old.admin.users.create("eve", PASSWORD, tenant=tenant)
-        await old.admin.permissions.grant("eve", ["consume"], namespace=NAMESPACE)
-        for user in ("eve", "public/eve"):
-            await eventually(partial(allowed_is, True, urls, user), timeout_s=90)
-        (shared,) = (one for one in await new.admin.diagnose() if one.code == "permission_shared")
-        assert "'eve' and 'public/eve' share the grant to consume" in shared.problem
+        await first.admin.topics.create("orders")
+        await first.admin.users.create("eve", PASSWORD, tenant="public")
+        await first.admin.permissions.grant("eve", ["consume"], namespace=NAMESPACE)
 
-        await new.admin.users.delete("eve", tenant="")
-        assert await allowed_is(True, urls, "public/eve")
-        with pytest.raises(NotSupported, match="rights of the first"):
-            await new.admin.users.create("eve", PASSWORD, tenant="")
+        await second.admin.users.create("eve", PASSWORD, tenant="")
 
-        await new.admin.users.delete("eve", tenant="public")
-        await old.admin.users.create("eve", PASSWORD, tenant="public")
-        assert not await old.admin.permissions.list(namespace=NAMESPACE)
+        await eventually(partial(allowed_is, True, urls, "public/eve"), timeout_s=90)
+        await eventually(partial(allowed_is, False, urls, "eve"), timeout_s=90)

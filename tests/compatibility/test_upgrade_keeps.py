@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from server.local.commands import tree_environment
+from tests.compatibility.mixed import PREVIOUS
 from tests.releases import unpack
 
 pytestmark = pytest.mark.extended
@@ -31,7 +32,7 @@ def report(environment: dict[str, str], written: Path, name: str) -> dict:
 
 @pytest.mark.timeout(600)
 def test_an_upgrade_deletes_nothing_that_was_kept_and_moves_no_subscription(tmp_path):
-    release, written = unpack("0.6.0", tmp_path / "release"), tmp_path / "written"
+    release, written = unpack(PREVIOUS, tmp_path / "release"), tmp_path / "written"
     run(release, "write", written)
 
     old = report(release, written, "old")

@@ -58,6 +58,7 @@ timeout 30 /usr/share/zookeeper/bin/zkServer.sh start-foreground $PWD/zoo.cfg >/
 grep -rl cluster_key version-2 || true"""
 ENFORCE = """for SERVER in BROKER BOOKIE; do
     printf "MAGNETAR_${SERVER}_%s\\n" ACCESS_CONTROL=enforce SUPERUSER=root TOKEN_KEY=/etc/token.key
+    echo MAGNETAR_${SERVER}_ALLOW_OPEN_METADATA=true
 done >> /etc/magnetar/environment
 chown magnetar /etc/token.key"""
 CLIENT = """export MAGNETAR_TOKEN=$(magnetar token create root --key /etc/token.key)
@@ -149,9 +150,9 @@ def test_a_stranger_gets_only_health_checks_and_documentation(debian, tmp_path):
 
 @pytest.fixture
 def older_debian(tmp_path: Path, clone: Path) -> Path:
-    """A machine with 0.6.0, and with the wheels of this tree because it cannot download later."""
+    """A machine with 0.7.0, and with the wheels of this tree because it cannot download later."""
     root, release = tmp_path / "debian", tmp_path / "release"
-    extract(COMMITS["0.6.0"], release)
+    extract(COMMITS["0.7.0"], release)
     commit = "git init -q; git add .; git -c user.name=T -c user.email=t@example.com commit -qm x"
     subprocess.run(commit, shell=True, cwd=release, check=True)
     install_by_guide(root, release)
@@ -160,16 +161,16 @@ def older_debian(tmp_path: Path, clone: Path) -> Path:
     return root
 
 
-def test_the_guides_cluster_of_0_6_is_closed_and_upgraded_while_a_client_runs(
+def test_a_cluster_with_open_metadata_is_closed_and_upgraded_while_a_client_runs(
     older_debian, tmp_path
 ):
-    _, zoo, configure, elect, create, start, _ = blocks(
-        older_debian / "srv/magnetar.git", "cluster.md"
-    )
+    extract(COMMITS["0.6.0"], tmp_path / "guide", "docs")  # the last one without a login
+    _, zoo, configure, elect, create, start, _ = blocks(tmp_path / "guide", "cluster.md")
     login, *rounds, protect = blocks(REPOSITORY, "access_control.md", "## Close the metadata")[:5]
     offline = '--no-index --find-links /srv/wheels "magnetar[server]"'
     upgrade = REQUIREMENT.sub(offline, blocks(REPOSITORY, "upgrading.md")[0])
     install(older_debian, "rm -f /etc/token.key; magnetar token create-key /etc/token.key")
+    install(older_debian, "mkdir -p /etc/magnetar")
     with servers_and_stranger(older_debian, tmp_path) as (servers, stranger):
         first, *others = servers
         on_each(servers, zoo + configure + elect + ENFORCE)
@@ -190,5 +191,5 @@ def test_the_guides_cluster_of_0_6_is_closed_and_upgraded_while_a_client_runs(
 
         print(printed := stranger.run(STOP_CLIENT))
         assert "messages are stored once" in printed
-        assert "0.6.0" not in first.run("magnetar --version")
+        assert "0.7.0" not in first.run("magnetar --version")
         assert_closed(servers, stranger)

@@ -142,7 +142,7 @@ def checked_load(client: sync.Client, hosts: list[Host]) -> Iterator[None]:
 
 @pytest.fixture
 def hosts(tmp_path: Path) -> Iterator[list[Host]]:
-    unpack("0.6.0", tmp_path / "release")
+    unpack("0.7.0", tmp_path / "release")
     network = f"127.{secrets.randbelow(200) + 20}.{secrets.randbelow(256)}"
     made = [Host(tmp_path / f"host{x}", f"{network}.{x}", tmp_path / "release") for x in (1, 2, 3)]
     with ExitStack() as stack:
@@ -179,12 +179,12 @@ def test_three_hosts_are_upgraded_while_clients_run(hosts, clone, tmp_path):
     token = AuthenticationToken((tmp_path / "token").read_text().strip())
 
     with sync.Client(url, authentication=token) as client, checked_load(client, hosts):
-        # A setting that is gone refuses the upgrade, which then changes nothing.
+        # A misspelled setting refuses the upgrade, which then changes nothing.
         settings, before = first.settings.read_text(), first.pids()
-        first.settings.write_text(f"{settings}MAGNETAR_BROKER_CLOSE_GRACE_S=5\n")
+        first.settings.write_text(f"{settings}MAGNETAR_BROKER_MAINTENANCE_INTERVALL_S=5\n")
         refusal = first.run(upgrade, status=1)
         print(refusal)
-        assert "magnetar-broker@01.service: " in refusal and "CLOSE_GRACE_S" in refusal
+        assert "magnetar-broker@01.service: " in refusal and "MAINTENANCE_INTERVALL_S" in refusal
         assert first.pids() == before and not first.program.is_symlink()
         first.settings.write_text(settings)
 
@@ -202,7 +202,7 @@ def test_three_hosts_are_upgraded_while_clients_run(hosts, clone, tmp_path):
         )
         assert "restarting" not in first.run(upgrade)
         print(first.run(f"{upgrade} --undo"))
-        assert first.versions() == {"0.6.0"}
+        assert first.versions() == {"0.7.0"}
         for host in (first, second):
             print(host.run(upgrade))
 

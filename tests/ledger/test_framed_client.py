@@ -69,7 +69,7 @@ async def test_a_bookie_without_record_adds_gets_no_request(monkeypatch, caplog)
 
     assert await calls.add(K1, add(0)) is Status.UNKNOWN
 
-    assert "bookie k1 is older than release 0.6; upgrade all servers to 0.6 first" in caplog.text
+    assert "bookie k1 is older than release 0.7; upgrade all servers to 0.7 first" in caplog.text
     assert bookie.kinds == []
     await calls.close()
 

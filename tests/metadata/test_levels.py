@@ -6,6 +6,9 @@ from magnetar.runtime.network import Address
 from metadata.bookies import BookieRegistration, decode_bookie, encode_bookie
 from metadata.brokers import BrokerRegistration, decode_broker, encode_broker
 from metadata.levels import FIRST_LEVEL, GONE_S, LEVEL, MINIMUM, SteadyLevel, common_level
+from tests.metadata.previous_level import PREVIOUS_LEVEL, previous_level
+
+__all__ = ["previous_level"]
 
 HERE = Address("host", 1)
 
@@ -42,19 +45,19 @@ def test_no_level_is_below_the_minimum():
     assert level.update([broker(LEVEL), broker(MINIMUM - 1)]) == MINIMUM
 
 
-def test_an_older_process_that_is_gone_for_a_moment_still_decides():
+def test_an_older_process_that_is_gone_for_a_moment_still_decides(previous_level):
     clock = SystemClock()
     now_s = 0.0
     clock.monotonic_s = lambda: now_s  # type: ignore[method-assign]
     level = SteadyLevel(clock)
-    assert level.update([]) == MINIMUM
+    assert level.update([]) == PREVIOUS_LEVEL
     assert level.update([broker(LEVEL)]) == LEVEL
-    assert level.update([broker(LEVEL), broker(MINIMUM)]) == MINIMUM
+    assert level.update([broker(LEVEL), broker(PREVIOUS_LEVEL)]) == PREVIOUS_LEVEL
 
     now_s = 10 * GONE_S
-    assert level.update([broker(LEVEL)]) == MINIMUM
+    assert level.update([broker(LEVEL)]) == PREVIOUS_LEVEL
     now_s += GONE_S - 1
-    assert level.update([broker(LEVEL)]) == MINIMUM
+    assert level.update([broker(LEVEL)]) == PREVIOUS_LEVEL
     now_s += 1
     assert level.update([broker(LEVEL)]) == LEVEL
-    assert level.update([broker(LEVEL), broker(MINIMUM)]) == MINIMUM
+    assert level.update([broker(LEVEL), broker(PREVIOUS_LEVEL)]) == PREVIOUS_LEVEL

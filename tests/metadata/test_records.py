@@ -95,7 +95,7 @@ from metadata.users import (
     encode_key_owner,
     encode_user,
 )
-from tenants.policies import Level, checked_from_store, with_message_size_split
+from tenants.policies import Level, checked_from_store
 
 GOLDEN = Path(__file__).parent / "golden"
 SESSION_ID = 0xABCDEF
@@ -573,9 +573,8 @@ def test_the_usage_of_tenants_is_stored_as_in_its_fixture() -> None:
     assert (encode_usage(report), decode_usage(stored)) == (stored, report)
 
 
-def test_a_large_message_size_is_stored_as_in_its_fixture() -> None:
+def test_a_large_message_size_in_two_fields_is_read() -> None:
     stored = (GOLDEN / "policies_large_message.v1.json").read_bytes().rstrip(b"\n")
     policies = {"max_message_size_bytes": 20 << 20}
 
-    assert encode_policies(PoliciesRecord(with_message_size_split(policies))) == stored
     assert checked_from_store(decode_policies(stored).policies, Level.TOPIC) == policies

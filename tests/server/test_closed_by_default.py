@@ -22,7 +22,7 @@ SECRET = "a secret of thirty-two bytes or more"
 LOGIN_OPTIONS = [
     one.name.replace("_", "-")
     for one in ACCESS_OPTIONS
-    if one.name not in ("access_control", "allowed_host", "protect_limits")
+    if one.name not in ("access_control", "allowed_host")
 ]
 WEBSOCKET = {
     "Upgrade": "websocket",
@@ -78,14 +78,6 @@ def test_an_option_for_logins_is_not_ignored(prepare, monkeypatch, server):
     monkeypatch.setenv(f"MAGNETAR_{server.upper()}_TOKEN_KEY", "key")
     with pytest.raises(InvalidArgument, match="--token-key has no effect"):
         prepare(server)
-
-
-@pytest.mark.parametrize("server", SERVERS)
-def test_the_former_option_for_limits_is_still_accepted(prepare, tmp_path, monkeypatch, server):
-    (tmp_path / "file").write_text(f"[{server}]\nprotect_limits = true\n")
-    monkeypatch.setenv(f"MAGNETAR_{server.upper()}_PROTECT_LIMITS", "true")
-
-    prepare(server, "--protect-limits", f"--config={tmp_path / 'file'}")
 
 
 @pytest.mark.parametrize("name", ["http://mq.example", "mq.example:8080", "*.example", ""])

@@ -94,11 +94,11 @@ async def test_a_server_waits_without_registering_until_an_old_server_has_left(
     await BrokerRepository(old).register(BrokerRegistration("b1", "", ANY_PORT, level=MINIMUM - 1))
     metadata.error = None
     starting = asyncio.ensure_future(server.__aenter__())
-    await eventually(lambda: "upgrade all servers to 0.6 first" in caplog.text or starting.done())
+    await eventually(lambda: "upgrade all servers to 0.7 first" in caplog.text or starting.done())
 
     status, text = await get(http, "/readyz")
     assert status == 503
-    assert "servers older than release 0.6 are registered: broker b1;" in text
+    assert "servers older than release 0.7 are registered: broker b1;" in text
     assert await get(http, "/healthz") == (200, "ok\n")
     assert [one.broker_id for one in await BrokerRepository(old).list()] == ["b1"]
     assert await BookieRepository(old).list() == []
@@ -119,13 +119,13 @@ async def test_a_tool_refuses_a_cluster_with_an_old_server_which_health_names(
     metadata.error = None
     monkeypatch.setattr(Security, "of", lambda _options: Security())
 
-    with pytest.raises(NotSupported, match=r"bookie k1; upgrade all servers to 0\.6 first"):
+    with pytest.raises(NotSupported, match=r"bookie k1; upgrade all servers to 0\.7 first"):
         async with connected({"metadata": "zk://unused"}):
             pass
     async with connected({"metadata": "zk://unused"}, any_release=True) as cluster:
         problems = [one.problem for one in (await health(cluster)).problems]
 
-    assert any(one.startswith("bookie k1 is older than release 0.6") for one in problems)
+    assert any(one.startswith("bookie k1 is older than release 0.7") for one in problems)
 
 
 async def test_a_server_that_is_stopped_while_it_waits_closes_its_port(metadata, server, http):

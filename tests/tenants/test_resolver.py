@@ -245,25 +245,21 @@ async def test_a_watch_that_calls_back_once_it_is_set_starts_no_loop(
     resolver.stop()
 
 
-async def test_a_large_message_size_is_stored_so_that_older_brokers_can_read_and_change_it(
+async def test_a_large_message_size_in_two_fields_counts_until_it_is_changed(
     session: EmbeddedSession, administration: TenantAdministration
 ) -> None:
     name, namespaces = "max_message_size_bytes", NamespaceRepository(session)
     created = await administration.create_namespace("shop", "images", {name: "20MiB"})
-    await administration.change_namespace_policies("shop", "images", {"retention_minutes": 1})
     topic = TopicName.parse("persistent://shop/images/t")
-    record, version = await namespaces.get("shop", "images")
+    record, _ = await namespaces.get("shop", "images")
+    assert created.policies == record.policies == {name: 20 << 20}
 
-    assert created.policies == {name: 20 << 20}
-    assert record.policies == {
-        name: 8 << 20,
-        "max_large_message_size_bytes": 20 << 20,
-        "retention_minutes": 1,
-    }
-    assert (await PolicyResolver(session).resolve(topic)).max_message_size_bytes == 20 << 20
-
-    await namespaces.update(replace(record, policies={**record.policies, name: 2_000}), version)
-    assert (await PolicyResolver(session).resolve(topic)).max_message_size_bytes == 2_000
+    for first_field, in_effect in [(2_000, 2_000), (8 << 20, 20 << 20)]:
+        stored = {name: first_field, "max_large_message_size_bytes": 20 << 20}
+        _, version = await namespaces.get("shop", "images")
+        await namespaces.update(replace(record, policies=stored), version)
+        await administration.change_namespace_policies("shop", "images", {"retention_minutes": 1})
+        assert (await PolicyResolver(session).resolve(topic)).max_message_size_bytes == in_effect
 
     await administration.change_namespace_policies("shop", "images", {name: "8MiB"})
     assert (await PolicyResolver(session).resolve(topic)).max_message_size_bytes == 8 << 20

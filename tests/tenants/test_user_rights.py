@@ -13,13 +13,11 @@ from magnetar.admin.values import Permission
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
-    NotSupported,
     ResourceExists,
     ResourceNotFound,
 )
 from magnetar.runtime.clock import SystemClock
 from metadata.embedded.store import EmbeddedStore
-from metadata.levels import LEVEL
 from metadata.tenants import Grant, NamespaceRecord, NamespaceRepository
 from tenants.administration import TenantAdministration
 from tenants.passwords import SCRAM_SHA_256, derive_verifier
@@ -30,13 +28,12 @@ from tests.tenants.shop import ALICE, SALES, Shop
 KINDS = ("grant", "topic", "administrator", "acl", "patterns")
 NAMES = ("alice", ALICE, "shop/alice", "shop/sales/alice")
 HOMES = {"shop": ALICE, "": "alice"}
-LEVEL_OF_0_6 = 15
 
 
 class Site(Shop):
     def __init__(self, store) -> None:
         super().__init__(store)
-        self.users = UserAdministration(store, lambda: LEVEL)
+        self.users = UserAdministration(store)
         self.tenants = TenantAdministration(store)
 
     async def create(self, tenant: str, name: str = "alice", *groups: str) -> None:
@@ -247,14 +244,6 @@ async def test_users_of_0_6_share_a_right_until_one_is_created_again(shop, kind,
     await shop.users.delete(deleted, "alice")
     await shop.create(deleted)
     assert await shop.publishers() == {HOMES[other]}
-
-
-@pytest.mark.parametrize(("first", "second"), [("", "shop"), ("shop", "")])
-async def test_a_second_user_of_a_name_waits_for_the_end_of_an_upgrade(shop, first, second):
-    users = UserAdministration(shop.store, lambda: LEVEL_OF_0_6)
-    await users.set_no_password(first, "alice")
-    with pytest.raises(NotSupported, match="rights of the first"):
-        await users.set_no_password(second, "alice")
 
 
 # --- rights without an effect

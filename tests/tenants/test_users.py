@@ -10,7 +10,6 @@ import pytest
 
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound
 from metadata.embedded.store import EmbeddedSession, EmbeddedStore
-from metadata.levels import LEVEL
 from metadata.tenants import TenantRepository
 from tenants.administration import TenantAdministration
 from tenants.passwords import SCRAM_SHA_256, SCRAM_SHA_512, derive_verifier
@@ -30,7 +29,7 @@ async def session() -> AsyncIterator[EmbeddedSession]:
 
 @pytest.fixture
 def users(session) -> UserAdministration:
-    return UserAdministration(session, lambda: LEVEL)
+    return UserAdministration(session)
 
 
 def test_the_verifier_of_the_example_in_rfc_7677() -> None:
@@ -133,7 +132,7 @@ async def test_unknown_names_take_no_entry_and_no_watch(users, session, monkeypa
 
 @pytest.mark.parametrize("limit", [2, 20])
 async def test_a_tenant_has_at_most_max_users(session, limit) -> None:
-    users = UserAdministration(session, lambda: LEVEL, cache=UserCache(session))
+    users = UserAdministration(session, cache=UserCache(session))
     await TenantLimitAdministration(session).set("shop", {"max_users": limit})
     hashed, verifier = f"$rabbitmq${'A' * 48}", derive_verifier(SCRAM_SHA_256, 4096, b"s", "pw")
 

@@ -21,7 +21,6 @@ from broker.features.groups.records import (
     GroupPositioned,
     GroupRecord,
     LagStarted,
-    OffsetsCommitted,
     OffsetsPending,
 )
 from broker.features.groups.share_members import ShareMembers
@@ -29,15 +28,13 @@ from broker.features.groups.store import GroupStore
 from broker.features.groups.translation import Translation
 from broker.topic.feature import TopicFeature
 from broker.topic.log.topic_log import TopicLog
-from broker.topic.on_done import OnDone, done
+from broker.topic.on_done import done
 from broker.topic.retention.holds import Hold, HoldKind, KindBacklog
 from broker.topic.state.passed import Cause, Passed
 from broker.topic.state.record_format import FeatureRecord
 from broker.topic.state.replication_state import ReplicationState
-from broker.topic.state.state_records import StateRecord
 from broker.topic.topic import Topic
 from magnetar.errors import MagnetarError
-from metadata.levels import PASSED_MESSAGES
 from metadata.unloaded_state import UnloadedState
 from tenants.policies import BacklogQuotaPolicy
 
@@ -72,18 +69,8 @@ class Groups(TopicFeature):
         """Return the coordinator of the groups that this internal topic stores."""
         if self.coordinator is None:
             topic = self._topic
-            self.coordinator = Coordinator(topic, self._store, self._write, self._context)
+            self.coordinator = Coordinator(topic, self._store, topic.write_state, self._context)
         return self.coordinator
-
-    def _write(self, record: StateRecord, on_done: OnDone) -> None:
-        self._topic.write_state(self._readable_by_all(record), on_done)
-
-    def _readable_by_all[R](self, record: R) -> R | OffsetsCommitted:
-        if not isinstance(record, OffsetsCommitted) or not any(x.passed for x in record.commits):
-            return record
-        if self._topic.level() >= PASSED_MESSAGES:
-            return record
-        return OffsetsCommitted(record.group, tuple(x._replace(passed=()) for x in record.commits))
 
     def cause_of(self, group: str, ordinal: int) -> Cause | None:
         """Return why a group's offset is past a message, or None if a client has committed it."""
@@ -92,8 +79,6 @@ class Groups(TopicFeature):
 
     def _note_passed(self, mirrored: MirroredOffset, known: GroupPositioned | None) -> None:
         stored = self._passed.get(mirrored.group)
-        if stored is None and self._topic.level() < PASSED_MESSAGES:
-            return  # an older coordinator does not report resets
         if mirrored.offset == NO_OFFSET or (stored is not None and not mirrored.passed):
             return
         passed = Passed(
@@ -160,7 +145,7 @@ class Groups(TopicFeature):
         yield from self.positions.values()
         yield from self.lag_starts.snapshot()
         yield from self._passed.values()
-        yield from map(self._readable_by_all, self._store.snapshot())
+        yield from self._store.snapshot()
 
     def holds(self) -> Iterator[Hold]:
         policies = self._topic.policies

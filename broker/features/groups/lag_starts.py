@@ -14,7 +14,6 @@ from broker.topic.fetching import lookups
 from broker.topic.on_done import done
 from broker.topic.topic import Topic
 from magnetar.runtime.clock import Clock
-from metadata.levels import LAG_STARTS
 
 
 @dataclass(slots=True)
@@ -36,10 +35,9 @@ class LagStarts:
         self._watched: dict[str, _Watch] = {}
 
     async def set(self, group: str, offset: int) -> None:
-        """Return once the offset is durable, if the cluster's level allows storing it."""
+        """Return once the offset is durable."""
         self.offsets[group] = offset
-        if self._topic.level() >= LAG_STARTS:
-            await done(partial(self._topic.write_state, LagStarted(group, offset)))
+        await done(partial(self._topic.write_state, LagStarted(group, offset)))
 
     async def assigned(self, group: str, client: str) -> None:
         """Count from where a member without a commit begins, if the group has no earlier start."""
@@ -83,5 +81,4 @@ class LagStarts:
         self._watched.pop(group, None)
 
     def snapshot(self) -> Iterator[LagStarted]:
-        if self.offsets and self._topic.level() >= LAG_STARTS:
-            yield from (LagStarted(*one) for one in self.offsets.items())
+        yield from (LagStarted(*one) for one in self.offsets.items())

@@ -33,7 +33,6 @@ from magnetar.errors import InvalidTopicName, MagnetarError, OperationTimeout, T
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
-from metadata.levels import LAG_STARTS
 from serverlib.in_turns import in_turns
 
 INTERVAL_S: Final = 1.0
@@ -116,14 +115,12 @@ class OffsetMirror:
 
     async def _mirror_all(self) -> None:
         await all_done(
-            self._mirror(TopicName.parse(topic.name), groups.coordinator, topic.level)
+            self._mirror(TopicName.parse(topic.name), groups.coordinator)
             for topic in self._registry.all()
             if (groups := topic.features.get(Groups)) and groups.coordinator is not None
         )
 
-    async def _mirror(
-        self, topic: TopicName, coordinator: Coordinator, level: Callable[[], int]
-    ) -> None:
+    async def _mirror(self, topic: TopicName, coordinator: Coordinator) -> None:
         try:
             if commits := await coordinator.unmirrored():
                 copied = await self._copy(topic, commits)
@@ -132,7 +129,7 @@ class OffsetMirror:
                 coordinator.mirrored(copied)
                 if len(copied) < len(commits):
                     self.wake()
-            if coordinator.assignments and level() >= LAG_STARTS:
+            if coordinator.assignments:
                 await self._announce(topic, coordinator)
         except (MagnetarError, TimeoutError) as error:
             _log.info("%s: copying committed offsets was postponed: %r", topic, error)

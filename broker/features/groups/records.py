@@ -45,7 +45,7 @@ class GroupPassed(FeatureRecord):
 
 @dataclass(frozen=True, slots=True)
 class LagStarted(FeatureRecord):
-    """Where a group's lag begins until its next `GroupPositioned`. It needs level `LAG_STARTS`."""
+    """Where a group's lag begins until its next `GroupPositioned`."""
 
     group: str
     offset: int
@@ -104,7 +104,7 @@ class OffsetsCommitted(FeatureRecord):
 
 @dataclass(frozen=True, slots=True)
 class PartitionsAssigned(FeatureRecord):
-    """The partitions that count a group's lag without a commit. It needs level `LAG_STARTS`.
+    """The partitions that count a group's lag without a commit.
 
     Each is given as the commit that makes it forget the group.
     """

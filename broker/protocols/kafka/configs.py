@@ -27,9 +27,9 @@ from tenants.kafka_cleanup import (
 )
 from tenants.kafka_replicas import replication_factor
 from tenants.policies import (
+    CREATED_BY_KAFKA,
     INT64_MAX,
     KAFKA_RETENTION_MINUTES,
-    KAFKA_TOPIC,
     MINUTE_MS,
     OLD_MAX_MESSAGE_SIZE_BYTES,
     SETTINGS,
@@ -189,7 +189,7 @@ def changes_for(
     old, new = _mapped_policies(before), _mapped_policies(after)
     changes |= {name: new.get(name) for name in old | new if old.get(name) != new.get(name)}
     if changes.get("retention_minutes", 0) is None and not inherits_retention:
-        changes |= KAFKA_TOPIC
+        changes[CREATED_BY_KAFKA] = True
     changes.update(tiering.changes_for(before, after, has_store))
     return changes | _cleanup_changes(before, after, own)
 

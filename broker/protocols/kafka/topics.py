@@ -28,7 +28,7 @@ from magnetar.topic import TopicName
 from metadata.partitioned_topics import MAX_PARTITIONS
 from tenants.acl_index import ALTER_CONFIGS, CREATE, DESCRIBE, DESCRIBE_CONFIGS
 from tenants.kafka_replicas import replication_factor
-from tenants.policies import CREATED_BY_KAFKA, KAFKA_TOPIC, PolicyValue, TopicPolicies
+from tenants.policies import CREATED_BY_KAFKA, PolicyValue, TopicPolicies
 
 TOPIC, BROKER = 2, 4
 """The kinds of resources that have configs."""
@@ -89,7 +89,7 @@ async def _create(
         changes |= configs.changes_for({}, given, inherits_retention=True, has_store=has_store)
         has_retention = inherits or bool(configs.RETENTION_POLICIES & (stored.keys() - replaced))
         if not has_retention and changes.get("retention_minutes") is None:
-            changes |= KAFKA_TOPIC
+            changes[CREATED_BY_KAFKA] = True
         return changes | quorums
 
     await api.tenants.check_topic_policies(changes_for({}))

@@ -43,7 +43,6 @@ from broker.topic.replication.receiver import replicate_request
 from magnetar import __version__
 from magnetar.errors import InvalidFrame, MagnetarError, TopicMoved
 from magnetar.wire import broker_pb2 as pb
-from magnetar.wire.releases import REQUIRED_FEATURES
 
 PROTOCOL_VERSION = 1
 MAX_BROKER_ADDRESSES = 32
@@ -58,8 +57,12 @@ FEATURES = (
     "redrive",
     "renew-credentials",
     "transactions",
-    *REQUIRED_FEATURES,
+    "multiplex",
+    "multiplex-replicate",
+    "multiplex-pacing",
+    "lookup-topics",
 )
+"""The SDK of release 0.7 refuses a broker without the last four."""
 
 _log = logging.getLogger(__name__)
 

@@ -164,7 +164,6 @@ def administration_of(
     )
     users = Users(
         store,
-        broker.parts.site.level,
         cipher=SecretCipher(broker.settings.access.secrets_key),
         cache=broker.access.users,
     )
@@ -241,7 +240,7 @@ def administration_of(
         backups=Backups(broker, restores),
         patterns=Patterns(store, clock),
         search=search,
-        trace=RoutedTrace(routing, catalog, search, clock, broker.format_level),
+        trace=RoutedTrace(routing, catalog, search, clock),
         cluster=cluster,
         diagnosis=Diagnosis(
             broker=broker,

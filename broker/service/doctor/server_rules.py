@@ -110,19 +110,14 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
         yield from _of_bookie(bookie, roster, servers.marks.get(bookie))
 
 
-def release_of(server: BrokerRegistration | BookieRegistration) -> str:
-    """Return the release that a server runs, or "" if that is unknown."""
-    return server.release or (MINIMUM_RELEASE if server.level == MINIMUM else "")
-
-
 def _of_releases(
     brokers: Iterable[BrokerRegistration], bookies: Iterable[BookieRegistration]
 ) -> Iterator[Finding]:
     def age(release: str) -> tuple[list[int], bool, str]:
         return [*map(int, re.findall(r"\d+", release)[:3])], "dev" not in release, release
 
-    releases = {f"broker {one.broker_id}": release_of(one) for one in brokers}
-    releases |= {f"bookie {one.bookie_id}": release_of(one) for one in bookies}
+    releases = {f"broker {one.broker_id}": one.release for one in brokers}
+    releases |= {f"bookie {one.bookie_id}": one.release for one in bookies}
     known = sorted({*releases.values()} - {""}, key=age)
     for release in known[:-1]:
         names = ", ".join(name for name, own in releases.items() if own == release)

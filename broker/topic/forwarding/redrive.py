@@ -61,7 +61,6 @@ from magnetar.errors import (
 )
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
-from metadata.levels import RECIPIENTS
 
 PERMITTED_S = 1.0
 """The time after which the permission to publish to a target is checked again."""
@@ -140,9 +139,6 @@ class RedriveHost(Protocol):
 
     @property
     def name(self) -> str: ...
-
-    @property
-    def level(self) -> Callable[[], int]: ...
 
     def redrive_sites(self, request: RedriveRequest, on_wait: Callable[[], None]) -> Sites: ...
 
@@ -357,12 +353,6 @@ class Redrive:
             return ""
         if not self._existing[topic := TopicName.parse(destination.topic).base]:
             return f"topic {topic.full} no longer exists; name another topic with --to"
-        if self._host.level() < RECIPIENTS:
-            return (
-                "a redrive to one subscription needs this release on all servers, and begins ten"
-                " minutes after the last one is upgraded; to publish to all subscriptions of a"
-                " topic, name it with --to"
-            )
         group = group_of(destination.recipient)
         is_local = self._sites.is_replicated and group not in await self._replicated_in(topic)
         if is_local and (home := await self._sites.home(entry.first_ordinal)):

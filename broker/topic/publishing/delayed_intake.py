@@ -17,10 +17,9 @@ from broker.topic.state.deduplication import BatchInFlight
 from broker.topic.state.schedule_positions import SchedulePositions
 from ledger.position import Position
 from magnetar.entry import EntryView, with_delivery_times
-from magnetar.errors import InvalidArgument, NotSupported
+from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
-from metadata.levels import SCHEDULE_KEYS
 
 TIME_MAX_MS = 2**63 - 1
 
@@ -47,9 +46,7 @@ class Intake:
         resends: Resends,
         replacements: Replacements,
         on_stored: Callable[[Sequence[Batch]], object],
-        level: Callable[[], int],
     ) -> None:
-        self._level = level
         self._schedule = schedule
         self._positions = positions
         self._clock = clock
@@ -71,7 +68,7 @@ class Intake:
         """Store a delayed batch in the topic's schedule.
 
         The batch is not stored if it is a duplicate, or if the callback `refuses` returns True.
-        Raises InvalidArgument or NotSupported if the batch cannot be scheduled.
+        Raises InvalidArgument if the batch cannot be scheduled.
         """
         session = batch.session
         content: Buffer = batch.body
@@ -118,12 +115,6 @@ class Intake:
         check_keys(keys)
         if any(is_held(times_ms[index]) for index in keys):
             raise InvalidArgument("a half message cannot have a schedule key; send it without one")
-        if (level := self._level()) < SCHEDULE_KEYS:
-            raise NotSupported(
-                f"a schedule key needs format level {SCHEDULE_KEYS}, but the cluster has level"
-                f" {level}; upgrade all servers, and send the message again ten minutes after the"
-                " last old one has stopped"
-            )
 
 
 def delivery_times(batch: Buffer) -> Sequence[int]:

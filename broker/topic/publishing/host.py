@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -77,7 +76,6 @@ class PublishingState(Protocol):
     sources: Deduplication
     access: ProducerAccess
     schedule: SchedulePositions
-    level: Callable[[], int]
 
     def write(self, record: StateRecord, on_done: OnDone) -> None: ...
 

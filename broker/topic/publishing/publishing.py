@@ -126,7 +126,6 @@ class Publishing:
             self._resends,
             self._replacements,
             self.appending.count,
-            state.level,
         )
         self._decisions = Decisions(
             host=host,

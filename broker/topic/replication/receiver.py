@@ -38,7 +38,6 @@ from magnetar.entry import Flag, Formats, Origin, SchedulePlace, check, parse_he
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.options import received_bytes
-from metadata.levels import SCHEDULE_KEYS
 from tenants.clusters import peer_of
 from tenants.policies import UNLIMITED
 
@@ -81,7 +80,6 @@ class _Inbound(NamedTuple):
 
     ended: asyncio.Event
     is_listed: bool
-    obeys_recipients: bool
     withholds: dict[str, bool]
     """For each subscription that the link has named, whether acknowledgements are due (G18)."""
 
@@ -115,7 +113,7 @@ class Receiver:
         self._topic.refuse_if_closing()
         if sender in self.links:
             self.links[sender].ended.set()
-        inbound = _Inbound(asyncio.Event(), replica.lists(sender), replica.obeys_recipients, {})
+        inbound = _Inbound(asyncio.Event(), replica.lists(sender), {})
         self.links[sender] = inbound
         self._follow_suppliers()
         received: asyncio.Queue[_ReceivedFrame] = asyncio.Queue(UNCONFIRMED_FRAMES)
@@ -128,7 +126,7 @@ class Receiver:
             accepts_groups=True,
             describes_delayed=True,
             accepts_parts=True,
-            obeys_recipients=inbound.obeys_recipients,
+            obeys_recipients=True,
         )
         try:
             reply.holdings.skipped.extend(describe_skipped(replica, self.links))
@@ -156,15 +154,11 @@ class Receiver:
         """Close the links of peers that were added to or removed from `replication_clusters`.
 
         That policy decides whether a peer's subscription updates are accepted, so the peer must
-        start again on a new link. So must all peers once this cluster obeys the recipients of
-        redriven messages.
+        start again on a new link.
         """
         self._follow_suppliers()
         for sender, inbound in self.links.items():
-            if (
-                inbound.is_listed != self._replica.lists(sender)
-                or inbound.obeys_recipients != self._replica.obeys_recipients
-            ):
+            if inbound.is_listed != self._replica.lists(sender):
                 inbound.ended.set()
 
     @cached_property
@@ -186,7 +180,7 @@ class Receiver:
         self._topic.refuse_if_closing()
         raise ConnectionFailed(
             "replication link closed: the peer cluster opened a newer link, the"
-            " replication_clusters policy changed, or this cluster was upgraded or lacks messages"
+            " replication_clusters policy changed, or this cluster lacks messages"
         )
 
     async def _until(self, condition: Callable[[], bool]) -> None:
@@ -302,9 +296,7 @@ class Receiver:
         header, time_ms = parse_header(batch), copy.append_time_ms
         if header.delayed:
             times_ms, version = delivery_times(batch), copy.schedule_version
-            # Below that level, only the sender's cancellations replace messages.
-            is_keyed = version > 0 and self._replica.site.level() >= SCHEDULE_KEYS
-            keys = keys_of(batch) if is_keyed else None
+            keys = keys_of(batch) if version > 0 else None
             self._topic.schedule.append(batch, times_ms, self._record_stored, copied, keys, version)
             self._records += 1
         else:

@@ -39,7 +39,6 @@ from magnetar.runtime.network import Buffer
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from metadata.deletion_marks import DeletionMark
-from metadata.levels import RECIPIENTS
 from metadata.partitioned_topics import AnyTopicRecord
 from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
@@ -57,7 +56,6 @@ class Site:
     limits: BrokerLimits
     clock: Clock
     random: Random
-    level: Callable[[], int]
     topic_record: Callable[[TopicName], Awaitable[AnyTopicRecord]]
     deletion_mark: Callable[[str], Awaitable[DeletionMark]]
     until_reached: UntilReached
@@ -212,11 +210,6 @@ class Replica:
         else:
             first = 0 if ledgers[1:] else log.end_ordinal
         return max(first, log.offsets.start)
-
-    @property
-    def obeys_recipients(self) -> bool:
-        """Whether all brokers of this cluster give a redriven message only to its recipient."""
-        return self.site.level() >= RECIPIENTS
 
     def cursor_named(self, name: str) -> SharedCursor | None:
         """Return the subscription or the group's cursor that peers know by this name."""

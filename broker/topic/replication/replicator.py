@@ -78,14 +78,6 @@ def values_gap(link: ReplicationStats) -> str:
     return ""
 
 
-def _is_supported(reply: pb.ReplicateReply) -> bool:
-    """Return whether a link's first reply shows that the peer takes all that is sent to it.
-
-    A broker of release 0.6 accepts parts, but no groups while its cluster has a much older one.
-    """
-    return reply.accepts_parts and reply.accepts_groups
-
-
 class Replicator:
     """Replicates a topic to one peer. Its task runs from construction until `stop`."""
 
@@ -125,8 +117,6 @@ class Replicator:
         """
         self._has_missed = False
         self._has_checked_ledgers = False
-        self.ignores_recipients = False
-        """Whether the peer, when last seen, would give a redriven message to all subscriptions."""
         self.removed_at_peer_ms = 0
         """When the peer last reported that it has deleted this draining partition, or 0."""
         self._task = asyncio.get_running_loop().create_task(
@@ -199,14 +189,13 @@ class Replicator:
         self.removed_at_peer_ms = 0
         link = PacedLink(opened, replica, self._peer)
         try:
-            if not _is_supported(reply):
+            if not reply.obeys_recipients:  # it would give a redriven message to everyone
                 raise outdated_peer(self._peer)
             first_kept = await replica.first_ordinal()
             await self._continue_from(comparison.cursor_after(reply, first_kept))
             self._departures = departures
             self._selection.ids_went_back = comparison.ids_went_back(reply)
             self.changes.ignored = reply.ignores_subscriptions
-            self.ignores_recipients = not reply.obeys_recipients
             self.sender = Sender(
                 replica, self._route, link, self._selection, self.changes, self._confirmed
             )

@@ -110,10 +110,6 @@ class TopicReplication:
             for route, one in self._replicators.items()
         )
 
-    def peers_without_recipients(self) -> list[str]:
-        """Return the peers that are known to give a redriven message to all subscriptions."""
-        return [route.peer for route, one in self._replicators.items() if one.ignores_recipients]
-
     def redrive_sites(
         self, subscription: str, patience_s: float, on_wait: Callable[[], None]
     ) -> RedriveSites:

@@ -10,7 +10,6 @@ from typing import Final
 from broker.topic.log.epoch_gate import EpochWait
 from broker.topic.replication.holdings import describe
 from broker.topic.replication.layout_order import named_versions, share_versions, shared_versions
-from broker.topic.replication.link import outdated_peer
 from broker.topic.replication.paced_link import PacedLink
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.routes import Route
@@ -205,8 +204,6 @@ class ValueReplicator:
         )
         link = PacedLink(opened, replica, route.peer)
         try:
-            if not reply.accepts_parts:
-                raise outdated_peer(route.peer)
             passed = self._passed(marks, dict(reply.values.layout_versions))
             if before_mark is not None and before_mark < passed:
                 return None

@@ -74,7 +74,7 @@ class Header:
 
 @dataclass(frozen=True, slots=True)
 class Replacing:
-    """What the record of a batch with schedule keys cancels. It needs level `SCHEDULE_KEYS`."""
+    """What the record of a batch with schedule keys cancels."""
 
     version: int
     targets: tuple[Target, ...]

@@ -23,7 +23,7 @@ KIND: Final = 140
 
 @dataclass(frozen=True, slots=True)
 class MessagesAddressed:
-    """A record of ranges of ordinals that have one recipient. It needs level `RECIPIENTS`."""
+    """A record of ranges of ordinals that have one recipient."""
 
     recipient: str
     ranges: tuple[tuple[int, int], ...]

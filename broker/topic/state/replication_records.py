@@ -267,7 +267,7 @@ class ScheduleCompared:
 class AcknowledgementsWithheld:
     """A record of acknowledged ordinals whose copies in the topic `target` no peer has yet (G18).
 
-    With `is_released`, it ends that state. It needs level `REPLICATED_DEAD_LETTERS`.
+    With `is_released`, it ends that state.
     """
 
     name: str
@@ -281,10 +281,7 @@ class AcknowledgementsWithheld:
 
 @dataclass(frozen=True, slots=True)
 class DeadLettersShared:
-    """A record that the topic has dead letters, none of which the peers' cursors have left out.
-
-    It needs level `REPLICATED_DEAD_LETTERS`.
-    """
+    """A record that the topic has dead letters, none of which the peers' cursors have left out."""
 
 
 ReplicationRecord = (

@@ -29,7 +29,7 @@ class Backups:
             The backup, which has just begun.
 
         Raises:
-            NotSupported: The broker has no store, or the cluster is being upgraded.
+            NotSupported: The broker has no store.
             ResourceInUse: Another backup is running.
         """
         check_keep(keep)
@@ -104,8 +104,7 @@ class Backups:
         Raises:
             InvalidArgument: A name is not that of a whole persistent topic, the topic would
                 exceed a limit, or `suspend_expiry` is required.
-            NotSupported: The broker has no store, the new topic would be replicated, or the
-                cluster is being upgraded.
+            NotSupported: The broker has no store, or the new topic would be replicated.
             ResourceExists: A topic has the new name.
             ResourceInUse: Another topic is being restored.
             ResourceNotFound: No such backup has the topic.

@@ -313,7 +313,6 @@ class SubscriptionStats:
         replicated: Whether acknowledgements are sent to the topic's other clusters.
         oldest_backlog_ms: The time when the oldest message in the backlog was stored, in
             milliseconds since the epoch. 0 if there is no backlog or the time is unknown.
-        aborted_messages: The aborted messages that a broker of release 0.6 counts as backlog.
         filtered_messages: The number of messages that the filter has skipped since the broker
             loaded the topic.
         skipped_tags: The first 20 tags of those messages in each partition, and those that resemble
@@ -354,7 +353,6 @@ class SubscriptionStats:
     members: tuple[SubscriptionStats, ...] = ()
     replicated: bool = False
     oldest_backlog_ms: int = 0
-    aborted_messages: int = 0
     filtered_messages: int = 0
     skipped_tags: tuple[SkippedTag, ...] = ()
     scheduled_messages: int = 0
@@ -857,7 +855,7 @@ class StoredMessage:
         decoded_key: A partition key with Confluent's prefix as JSON, or None.
         is_null: Whether the message has no value, as a tombstone. `data` is then empty.
         offset: The message's offset in its partition. None for a delayed message that is not due
-            yet, or if the broker is too old to report it.
+            yet.
     """
 
     message_id: MessageId

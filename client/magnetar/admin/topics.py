@@ -284,7 +284,7 @@ class Topics:
 
         Raises:
             TopicNotFound: The topic does not exist.
-            NotSupported: The topic is non-persistent, or the cluster is not fully upgraded.
+            NotSupported: The topic is non-persistent.
         """
         request = pb.TopicRequest(topic=full(topic))
         await invoke(self._transport, "CompactTopic", request, pb.DoneReply)
@@ -306,8 +306,7 @@ class Topics:
         Raises:
             TopicNotFound: The topic does not exist.
             InvalidArgument: Both limits are given, or `before` names no partition of the topic.
-            NotSupported: The brokers have no object store, the topic is non-persistent, or the
-                cluster is not fully upgraded.
+            NotSupported: The brokers have no object store, or the topic is non-persistent.
         """
         request = pb.OffloadTopicRequest(
             topic=full(topic),

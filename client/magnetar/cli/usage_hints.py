@@ -70,6 +70,4 @@ def _option_hint(context: Any, flag: str) -> str:
         return f"Give the value without {flag}: {context.command_path} {' '.join(arguments)}"
     if flag in ("--url", "--context") and any("--metadata" in part.opts for part in parameters):
         return "This command connects to the metadata store, whose address is --metadata."
-    if name == "ADMIN_PORT" and any("--http-port" in part.opts for part in parameters):
-        return "It was renamed; write --http-port instead."
     return ""

@@ -363,7 +363,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._returns.add(
             *_place(message), Terms(delay_ms, short_reason(reason), is_rejected=is_rejected)
         )
-        if is_rejected and isinstance(self._queue, OrderedQueue):  # an older broker redelivers it
+        if is_rejected and isinstance(self._queue, OrderedQueue):  # `read_compacted` redelivers it
             self._returns.hold_all_after(_first_place(message))
         elif isinstance(message, Message):
             self._returns.hold_key_of(message)

@@ -285,8 +285,8 @@ class Consumer[Value = Any](Closable):
 
         Without a dead-letter policy, it goes to the topic `TOPIC-SUBSCRIPTION-dead`. The broker
         acknowledges the message once the copy is durable, and may deliver it again if the topic
-        moves before that. With `read_compacted`, on a queue, or with a broker before 0.7, this is
-        the same as `negative_acknowledge`.
+        moves before that. With `read_compacted` or on a queue, this is the same as
+        `negative_acknowledge`.
 
         Args:
             message: The message or its id.

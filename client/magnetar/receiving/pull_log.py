@@ -183,8 +183,7 @@ class PullLog:
         """Pull messages from this partition; see `PullConsumer.pull`.
 
         If `wait_only` is true, the call leases no messages, and only records in the attribute
-        `available` whether there are any. Brokers of an earlier release ignore `wait_only` and
-        lease messages anyway.
+        `available` whether there are any.
         """
         while True:
             call_wait_ms = min(wait_ms, MAX_CALL_WAIT_MS)

@@ -99,7 +99,6 @@ class Batch:
         "encoded",
         "failure",
         "first_sequence_id",
-        "is_named",
         "moved",
         "observers",
         "options",
@@ -125,8 +124,6 @@ class Batch:
         self.delayed = delayed
         """Whether the messages are delayed. A batch never mixes delayed and ordinary messages,
         because the topic stores them separately."""
-        self.is_named = False
-        """Whether one of the delayed messages has a schedule key."""
         self.due_ms: list[int] | None = None
         """The `Options.deliver_at_ms` of each message, kept to recompute delays for a resend.
 

@@ -25,7 +25,6 @@ from magnetar.errors import (
     InvalidFrame,
     MagnetarError,
     NotEnoughBookies,
-    NotSupported,
     OperationTimeout,
     ProducerBusy,
     ProducerQueueFull,
@@ -35,13 +34,13 @@ from magnetar.links.connection import PRODUCE, Connections
 from magnetar.links.kept_link import KeptLink
 from magnetar.links.multiplexing import MultiplexedStream
 from magnetar.links.stream import Stream
-from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY, with_schedule_key
+from magnetar.schedule_key import with_schedule_key
 from magnetar.scheduled_id import ScheduledId
 from magnetar.schema import Schema
 from magnetar.sending.batch import Batch, Options, StoredPart
 from magnetar.sending.failures import Failures
 from magnetar.sending.payloads import TOMBSTONE, payload_of, payloads_of
-from magnetar.sending.producer_core import NO_SCHEDULE_KEYS, ProducerCore, reason_suffix
+from magnetar.sending.producer_core import ProducerCore, reason_suffix
 from magnetar.sending.send_options import options_of
 from magnetar.sending.ticket import Ticket, Tickets, notify_waiters, settled
 from magnetar.sending.topic_schedule import TopicSchedule
@@ -263,8 +262,6 @@ class Producer[Content = bytes](KeptLink, Closable):
                 send again.
             MessageTooLarge: The message exceeds the topic's size limit.
             InvalidArgument: An argument is invalid.
-            NotSupported: The message is a tombstone or has a priority or a schedule key, and the
-                cluster is not fully upgraded.
             AlreadyClosed: The producer is closed.
             MagnetarError: The producer has ended with this error, such as `ProducerFenced` or
                 `TopicTerminated`.
@@ -302,8 +299,6 @@ class Producer[Content = bytes](KeptLink, Closable):
                 time_to_live,
                 priority,
             )
-            if options.deliver_at_ms is not None:
-                self._check_name(options)
         if payload is TOMBSTONE:
             options = self._tombstone_options(options)
         if self._waker is not None:
@@ -314,10 +309,6 @@ class Producer[Content = bytes](KeptLink, Closable):
         if self._waker is not None and not self._core.joined:
             self._wake()
         return Ticket(batch, len(batch.payloads) - 1, self._partition)
-
-    def _check_name(self, delayed: Options) -> None:
-        if not self._core.has_schedule_keys and SCHEDULE_KEY_PROPERTY in (delayed.properties or ()):
-            raise NotSupported(NO_SCHEDULE_KEYS)
 
     def _tombstone_options(self, options: Options | None) -> Options:
         if options is None or options.partition_key is None:
@@ -398,8 +389,6 @@ class Producer[Content = bytes](KeptLink, Closable):
             time_to_live,
             priority,
         )
-        if given.deliver_at_ms is not None:
-            self._check_name(given)
         options = None if given == Options() else given
         with working(transaction, self._connections):
             return await self._add_all(payloads_of(contents, self._schema), options, transaction)
@@ -658,8 +647,6 @@ class Producer[Content = bytes](KeptLink, Closable):
         has_version = opened.HasField("schema_version")
         self._core.schema_version = opened.schema_version if has_version else NO_SCHEMA_VERSION
         self._first_partitions = opened.first_partitions
-        self._core.has_schedule_keys = opened.has_schedule_keys
-        self._may_refuse |= not opened.has_schedule_keys
         self._core.opened(
             opened.producer_name,
             opened.producer_epoch,
@@ -727,8 +714,6 @@ class Producer[Content = bytes](KeptLink, Closable):
                 continue
             if self._may_refuse and (refused := core.fail_refused()):
                 self._report_settled(refused)
-                if refused[-1].is_named:  # a transaction fails as a whole
-                    self._fail_later(refused[-1])
             batches = core.next_batches()
             if batches:
                 if _log.isEnabledFor(logging.DEBUG):

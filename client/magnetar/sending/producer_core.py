@@ -31,7 +31,6 @@ from magnetar.errors import (
     MagnetarError,
     MessageTooLarge,
     NotOwner,
-    NotSupported,
     OperationTimeout,
     ProducerFenced,
     ProducerQueueFull,
@@ -41,7 +40,6 @@ from magnetar.errors import (
     TransactionAborted,
 )
 from magnetar.runtime.clock import Clock
-from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY
 from magnetar.sending.batch import OVERHEAD_BYTES, Batch, Options, StoredPart, encoded_batch
 
 if TYPE_CHECKING:
@@ -68,11 +66,6 @@ LONG_ROUND_TRIP_S = 0.025
 """From this round trip on, a batch that is not full does not wait for the one in flight."""
 BATCHES_PER_ROUND_TRIP = 8
 """How many such batches are spread over a long round trip."""
-
-NO_SCHEDULE_KEYS = (
-    "cannot send a message with a schedule key, because the topic's broker is too old to replace"
-    " messages; upgrade all brokers, and create the producer again"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,8 +181,6 @@ class ProducerCore:
         """Gives each new batch of a transaction its `participant`."""
         self.stores_duplicates = False
         """Whether the topic would store a resent batch again."""
-        self.has_schedule_keys = True
-        """Whether the connected broker lets a named message replace the waiting one."""
 
     # Calls from the application.
 
@@ -267,8 +258,6 @@ class ProducerCore:
             batch.add_sequence_id(upcoming)
         if options is not None:
             batch.options.append((len(batch.payloads), options))
-            if delayed and SCHEDULE_KEY_PROPERTY in (options.properties or ()):
-                batch.is_named = True
         batch.payloads.append(content)
         batch.size_bytes += size
         self.pending_bytes += size
@@ -506,12 +495,7 @@ class ProducerCore:
         if not self._queue:
             if self._open is None:
                 return False
-            if not (
-                self._in_flight
-                or self._withheld_batches
-                or self._open.participant
-                or self._open.is_named
-            ):
+            if not (self._in_flight or self._withheld_batches or self._open.participant):
                 return self._linked and not self.paused
         in_flight = len(self._in_flight)
         if not self._linked or in_flight >= self.limits.batches_in_flight - self._withheld_batches:
@@ -522,8 +506,6 @@ class ProducerCore:
             and first.participant
             and (self._refusal(first) or not first.participant.transaction_id)
         ):
-            return False
-        if first and first.is_named and not self.has_schedule_keys:
             return False
         if self.paused:
             return self.has_unknown_outcomes
@@ -660,8 +642,6 @@ class ProducerCore:
 
     def _refusal(self, batch: Batch) -> MagnetarError | None:
         """Return why a batch must not be sent, or sent again."""
-        if batch.is_named and not self.has_schedule_keys:
-            return NotSupported(NO_SCHEDULE_KEYS)
         if batch.participant is None:
             return None
         if batch.encoded is not None:

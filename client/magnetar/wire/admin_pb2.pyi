@@ -4786,7 +4786,6 @@ class SubscriptionStats(_message.Message):
     MEMBERS_FIELD_NUMBER: _builtins.int
     REPLICATED_FIELD_NUMBER: _builtins.int
     OLDEST_BACKLOG_MS_FIELD_NUMBER: _builtins.int
-    ABORTED_MESSAGES_FIELD_NUMBER: _builtins.int
     FILTERED_MESSAGES_FIELD_NUMBER: _builtins.int
     SKIPPED_TAGS_FIELD_NUMBER: _builtins.int
     SCHEDULED_MESSAGES_FIELD_NUMBER: _builtins.int
@@ -4829,8 +4828,6 @@ class SubscriptionStats(_message.Message):
     replicated: _builtins.bool
     oldest_backlog_ms: _builtins.int
     """When the oldest message in the backlog was stored. 0 if unknown."""
-    aborted_messages: _builtins.int
-    """The aborted messages that release 0.6 counts as backlog."""
     filtered_messages: _builtins.int
     """Skipped by the filter since the owner loaded the topic."""
     scheduled_messages: _builtins.int
@@ -4888,7 +4885,6 @@ class SubscriptionStats(_message.Message):
         members: _abc.Iterable[Global___SubscriptionStats] | None = ...,
         replicated: _builtins.bool = ...,
         oldest_backlog_ms: _builtins.int = ...,
-        aborted_messages: _builtins.int = ...,
         filtered_messages: _builtins.int = ...,
         skipped_tags: _abc.Iterable[Global___SkippedTag] | None = ...,
         scheduled_messages: _builtins.int = ...,
@@ -4899,7 +4895,7 @@ class SubscriptionStats(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lag", b"lag", "outgoing", b"outgoing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["aborted_messages", b"aborted_messages", "backlog_bytes", b"backlog_bytes", "backlog_messages", b"backlog_messages", "blocked", b"blocked", "consumers", b"consumers", "created_ms", b"created_ms", "dead_letter_topic", b"dead_letter_topic", "dead_lettered_messages", b"dead_lettered_messages", "dead_lettering_messages", b"dead_lettering_messages", "delayed_messages", b"delayed_messages", "draining_keys", b"draining_keys", "dropped_messages", b"dropped_messages", "durable", b"durable", "expired_messages", b"expired_messages", "filter", b"filter", "filtered_messages", b"filtered_messages", "held_keys", b"held_keys", "hold_failed_keys", b"hold_failed_keys", "lag", b"lag", "last_acknowledged_ms", b"last_acknowledged_ms", "last_delivered_ms", b"last_delivered_ms", "max_deliveries", b"max_deliveries", "members", b"members", "name", b"name", "oldest_backlog_ms", b"oldest_backlog_ms", "outgoing", b"outgoing", "redelivering_messages", b"redelivering_messages", "replicated", b"replicated", "scheduled_messages", b"scheduled_messages", "set_aside_messages", b"set_aside_messages", "skipped_tags", b"skipped_tags", "tags", b"tags", "type", b"type", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_bytes", b"backlog_bytes", "backlog_messages", b"backlog_messages", "blocked", b"blocked", "consumers", b"consumers", "created_ms", b"created_ms", "dead_letter_topic", b"dead_letter_topic", "dead_lettered_messages", b"dead_lettered_messages", "dead_lettering_messages", b"dead_lettering_messages", "delayed_messages", b"delayed_messages", "draining_keys", b"draining_keys", "dropped_messages", b"dropped_messages", "durable", b"durable", "expired_messages", b"expired_messages", "filter", b"filter", "filtered_messages", b"filtered_messages", "held_keys", b"held_keys", "hold_failed_keys", b"hold_failed_keys", "lag", b"lag", "last_acknowledged_ms", b"last_acknowledged_ms", "last_delivered_ms", b"last_delivered_ms", "max_deliveries", b"max_deliveries", "members", b"members", "name", b"name", "oldest_backlog_ms", b"oldest_backlog_ms", "outgoing", b"outgoing", "redelivering_messages", b"redelivering_messages", "replicated", b"replicated", "scheduled_messages", b"scheduled_messages", "set_aside_messages", b"set_aside_messages", "skipped_tags", b"skipped_tags", "tags", b"tags", "type", b"type", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1160,7 +1160,7 @@ class ProducerOpened(_message.Message):
     stores_duplicates: _builtins.bool
     """Deduplication is off, so a transaction's batch is not resent."""
     has_schedule_keys: _builtins.bool
-    """A delayed message replaces the waiting one of the same name."""
+    """Always set, because the SDK of release 0.7 reads it."""
     def __init__(
         self,
         *,
@@ -1701,9 +1701,7 @@ class NegativeAcknowledge(_message.Message):
     is_final: _builtins.bool
     """Only in Settle. The messages are dead-lettered now, if the subscription limits deliveries."""
     is_rejected: _builtins.bool
-    """Only in Consume. The messages are dead-lettered now, with or without a limit of deliveries. A
-    broker before 0.7 redelivers them after `delay_ms`.
-    """
+    """Only in Consume. The messages are dead-lettered now, with or without a limit of deliveries."""
     @_builtins.property
     def positions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Position]: ...
     def __init__(
@@ -3333,15 +3331,17 @@ class ReplicateReply(_message.Message):
     compares_values: _builtins.bool
     """Set in the first reply if OpenReplication.values may be used."""
     accepts_groups: _builtins.bool
-    """Set in the first reply if updates may name consumer groups."""
+    """Set in the first reply, because release 0.7 requires it."""
     describes_delayed: _builtins.bool
     """Set in the first reply if `describe_delayed` may be used."""
     accepts_parts: _builtins.bool
-    """Set in the first reply if a frame may be sent in parts."""
+    """Set in the first reply, because release 0.7 requires it."""
     received_part: _builtins.bool
     """The only field of the reply that says that one more part has arrived."""
     obeys_recipients: _builtins.bool
-    """Set in the first reply if a redriven message is delivered only to the subscription that it names."""
+    """Set in the first reply if a redriven message is delivered only to the subscription that it names.
+    A peer that does not set it is refused.
+    """
     @_builtins.property
     def error(self) -> Global___Error:
         """Ends the stream."""

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from magnetar.dead_letter import REDRIVE
 from magnetar.errors import NotFound
 from metadata import paths
-from tenants.policies import KAFKA_TOPIC
+from tenants.policies import CREATED_BY_KAFKA
 from tests.broker.access.sample_tenant import SampleTenant
 from tests.metadata.backups import copy_of
 
@@ -136,7 +136,7 @@ async def _add_namespace(state: State, tenant: SampleTenant, namespace: str) -> 
     for path, value in (await _records(tenant, paths.topic_policies_of(*parts))).items():
         topic = f"persistent://{namespace}/{path.rpartition('/')[2]}"
         policies = json.loads(value).get("policies", {})
-        chosen = {name: one for name, one in policies.items() if name not in KAFKA_TOPIC}
+        chosen = {name: one for name, one in policies.items() if name != CREATED_BY_KAFKA}
         state.add(path, "policies", chosen, namespace, topic)
     schemas = await _records(tenant, paths.subjects_of(*parts))
     schemas |= await _records(tenant, f"{paths.schema_ids_of(*parts)}/state")

@@ -35,7 +35,6 @@ from magnetar.identity import Credentials, Identity
 from magnetar.mqtt_filters import filter_grant_topic
 from magnetar.runtime.clock import SystemClock
 from metadata import paths
-from metadata.levels import LEVEL
 from server.tools.metadata_transfer import _read_all
 from tenants.imported_hashes import matcher_of
 from tenants.users import UserAdministration, UserCache
@@ -459,7 +458,7 @@ def test_expensive_and_malformed_hashes_are_refused(hashed) -> None:
 
 async def test_stored_users_alone_can_run_a_cluster_and_are_in_its_backup(made) -> None:
     session = made.store.open_session()
-    await UserAdministration(session, lambda: LEVEL).create("", "root", PASSWORD)
+    await UserAdministration(session).create("", "root", PASSWORD)
     async with made.broker("b1", access=access(token_key="", limits=PATIENT)) as node:
         assert (await get(node, "/admin/v2/users", password_header("root", PASSWORD)))[0] == 200
     assert paths.user("", "root") in await _read_all(session)

@@ -37,14 +37,13 @@ def test_servers_that_lack_the_newest_release_are_named():
         address = Address("host", 1)
         brokers = [BrokerRegistration("a", "", address, release=broker)]
         running = {
-            str(number): BookieRegistration(str(number), address, None, level=MINIMUM, release=one)
+            str(number): BookieRegistration(str(number), address, None, release=one)
             for number, one in enumerate(bookies)
         }
         return [one.problem for one in of_servers(Servers(brokers, [], Roster(running), None, 0))]
 
     assert problems("0.9.0", "0.9.0") == []
     assert problems("0.9.0", "", "0.10.0", "0.10.0.dev0", "0.9.0") == [
-        "these servers run release 0.6, while others run 0.10.0: bookie 0",
         "these servers run release 0.9.0, while others run 0.10.0: broker a, bookie 3",
         "these servers run release 0.10.0.dev0, while others run 0.10.0: bookie 2",
     ]
@@ -58,6 +57,6 @@ def test_each_server_below_the_minimum_level_is_critical():
     findings = [*of_servers(Servers(brokers, [*bookies], Roster(bookies), None, 0))]
 
     assert [(one.severity, one.code, one.problem.partition(":")[0]) for one in findings] == [
-        ("critical", Code.SERVER_TOO_OLD, "broker old is older than release 0.6"),
-        ("critical", Code.SERVER_TOO_OLD, "bookie old is older than release 0.6"),
+        ("critical", Code.SERVER_TOO_OLD, "broker old is older than release 0.7"),
+        ("critical", Code.SERVER_TOO_OLD, "bookie old is older than release 0.7"),
     ]

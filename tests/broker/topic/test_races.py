@@ -26,7 +26,6 @@ from magnetar.errors import (
     ProducerFenced,
     SubscriptionNotFound,
 )
-from metadata.levels import LEVEL
 from metadata.topics import LedgerInfo, TopicRecord
 from tenants.policies import TopicPolicies
 from tests.broker.world import TOPIC, Publisher, Subscriber, position_of, settle, world
@@ -81,9 +80,7 @@ async def test_an_opening_given_up_does_not_end_its_producer_for_good() -> None:
         assert isinstance(again.ended[0], ProducerFenced)
 
 
-@pytest.mark.parametrize("level", [LEVEL, LEVEL + 1], ids=["upgraded", "upgrading"])
-async def test_a_subscription_is_confirmed_only_when_it_is_stored(level, monkeypatch) -> None:
-    monkeypatch.setattr("broker.topic.topic_state.PASSED_MESSAGES", level)
+async def test_a_subscription_is_confirmed_only_when_it_is_stored(monkeypatch) -> None:
     async with world() as made:
         node = await made.broker()
         state, held = (await node.topic()).log.managed.state, []

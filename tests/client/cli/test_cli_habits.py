@@ -181,7 +181,6 @@ def test_commands_options_and_choices_are_found(url: str, line: str) -> None:
         ("Policies get", "'admin policies'"),
         ("produce t hello there", "magnetar produce t -m 'hello there'"),
         ("prodce t", "'produce'"),
-        ("bookie --admin-port 8001", "It was renamed; write --http-port instead."),
     ],
 )
 def test_a_line_that_is_nearly_right_is_corrected(line: str, hint: str) -> None:

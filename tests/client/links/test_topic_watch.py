@@ -20,7 +20,7 @@ from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_error
 from magnetar.wire.options import SERVER_OPTIONS
-from magnetar.wire.releases import REQUIRED_FEATURES
+from magnetar.wire.releases import OLDEST_RELEASE
 from tests.support.waiting import eventually
 
 
@@ -33,7 +33,7 @@ class WatchedBroker:
         self.open_streams = 0
 
     async def hello(self, _frame: bytes, _context: Any) -> bytes:
-        return pb.HelloReply(protocol_version=1, features=REQUIRED_FEATURES).SerializeToString()
+        return pb.HelloReply(protocol_version=1, server_version=OLDEST_RELEASE).SerializeToString()
 
     async def watch(self, frame: bytes, context: Any) -> None:
         self.requests.append(pb.WatchTopicsRequest.FromString(frame))

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import nullcontext
 
 import pytest
 
 from magnetar import InitialPosition, ProducerInterceptor, ScheduleOutcome
-from magnetar.errors import ConnectionFailed, InvalidArgument, NotSupported
+from magnetar.errors import InvalidArgument
 from magnetar.sync import Client as BlockingClient
-from magnetar.wire import broker_pb2 as pb
 from tests.client.sending.schedules import served, waiting
 
 HOUR_S = 3_600
@@ -100,42 +98,3 @@ async def test_an_invalid_name_is_refused() -> None:
                 await producer.cancel(**arguments)
 
         assert set(await waiting(client)) == {kept}
-
-
-async def test_a_broker_that_would_not_replace_gets_no_name(monkeypatch) -> None:
-    opened = pb.ProducerOpened
-    monkeypatch.setattr(pb, "ProducerOpened", lambda has_schedule_keys, **rest: opened(**rest))
-    async with served() as (_, client):
-        producer = await client.create_producer("orders")
-        with pytest.raises(NotSupported, match="too old to replace"):
-            producer.send(b"", deliver_after=HOUR_S, schedule_key="a")
-
-        assert not await waiting(client)
-
-
-@pytest.mark.parametrize("partitions", [0, 2])
-@pytest.mark.parametrize("keeps_order", [False, True])
-async def test_a_queued_name_is_refused_after_a_reconnect_to_such_a_broker(
-    monkeypatch, partitions, keeps_order
-) -> None:
-    opened = pb.ProducerOpened
-    async with served() as (_, client):
-        await client.admin.topics.create("orders", partitions)
-        producer = await client.create_producer("orders")
-        if keeps_order:
-            producer._keep_order_on_failure()
-        await producer.send(b"", partition_key="k")
-        monkeypatch.setattr(pb, "ProducerOpened", lambda has_schedule_keys, **rest: opened(**rest))
-        for link in producer._partitions.all if partitions else [producer]:
-            link._drop_link()
-        before = producer.send(b"", partition_key="k")
-        named = producer.send(b"", partition_key="k", deliver_after=HOUR_S, schedule_key="a")
-        after = producer.send(b"", partition_key="k")
-
-        await before
-        with pytest.raises(NotSupported, match="too old to replace"):
-            await named
-        with pytest.raises(ConnectionFailed, match="earlier") if keeps_order else nullcontext():
-            await after
-        assert not await waiting(client)
-        await producer.send(b"", partition_key="k", deliver_after=HOUR_S)

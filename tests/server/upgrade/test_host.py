@@ -12,12 +12,14 @@ from magnetar import __version__
 from magnetar.errors import InvalidArgument, OperationTimeout, RequestFailed
 from metadata import paths
 from metadata.brokers import BrokerRegistration, BrokerRepository
-from metadata.levels import GONE_S, LEVEL, MINIMUM
+from metadata.levels import GONE_S, LEVEL, MINIMUM_RELEASE
 from metadata.records import encode_record
 from server.upgrade import program
 from server.upgrade.host import Upgrade
 from server.upgrade.start_check import Server
 from tests.server.upgrade.served import ANY_PORT, cluster
+
+PREVIOUS = f"{MINIMUM_RELEASE}.0"
 
 
 @dataclass
@@ -66,26 +68,28 @@ async def test_a_forced_upgrade_waits_for_its_turn(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("previous", "level", "gone_s", "force", "is_undone"),
+    ("previous", "minimum", "level", "gone_s", "force", "is_undone"),
     [
-        ("0.6.0", LEVEL, GONE_S + 1, False, False),
-        ("0.6.0", LEVEL, None, False, False),  # after a full stop
-        ("0.6.0", LEVEL, GONE_S + 1, True, True),
-        ("0.6.0", LEVEL, 1, False, True),
-        ("0.6.0", MINIMUM, None, False, True),
-        (__version__, LEVEL, GONE_S + 1, False, True),
+        (PREVIOUS, LEVEL - 1, LEVEL, GONE_S + 1, False, False),
+        (PREVIOUS, LEVEL - 1, LEVEL, None, False, False),  # after a full stop
+        (PREVIOUS, LEVEL - 1, LEVEL, GONE_S + 1, True, True),
+        (PREVIOUS, LEVEL - 1, LEVEL, 1, False, True),
+        (PREVIOUS, LEVEL - 1, LEVEL - 1, None, False, True),
+        (PREVIOUS, LEVEL, LEVEL, None, False, True),  # this release has no new format
+        (__version__, LEVEL - 1, LEVEL, GONE_S + 1, False, True),
     ],
 )
 async def test_no_host_goes_back_to_a_release_that_lacks_the_formats_in_use(
-    tmp_path, previous, level, gone_s, force, is_undone
+    tmp_path, monkeypatch, previous, minimum, level, gone_s, force, is_undone
 ):
+    monkeypatch.setattr("metadata.held_level.MINIMUM", minimum)
     (path := tmp_path / "magnetar").write_text(f"#!/bin/sh\necho magnetar {previous}\n")
     path.chmod(0o755)
     program.link(path)
     async with cluster(tmp_path) as (url, store):
         await BrokerRepository(store).register(BrokerRegistration("b", "", ANY_PORT, level=level))
         if gone_s is not None:
-            hold = {"level": MINIMUM, "gone_ms": int((time.time() - gone_s) * 1000)}
+            hold = {"level": minimum, "gone_ms": int((time.time() - gone_s) * 1000)}
             await store.create(paths.HELD_LEVEL, encode_record(hold))
         undo = Upgrade(print, 0, undo=True, force=force).run
         run = asyncio.to_thread(undo, [(FailingUnit("a", path, True), bookie(url, "a"))])

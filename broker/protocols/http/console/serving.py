@@ -66,7 +66,6 @@ from magnetar.errors import (
     Unauthorized,
 )
 from metadata.cluster import ClusterKeys
-from metadata.levels import ENDED_SESSIONS
 
 _SUBJECTS: Final = (
     cluster_pages,
@@ -318,7 +317,7 @@ class _Request:
     async def _sign_out(self) -> web.Response:
         self._session.sign_out()
         session = self._session.current
-        if session is not None and self._broker.format_level() >= ENDED_SESSIONS:
+        if session is not None:
             role = self._session.role if self._principal is _UNCHECKED else self._principal.role
             await self._broker.access.end_session(role, session)
         return self._redirect(SIGN_IN)

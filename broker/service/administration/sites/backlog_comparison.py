@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from magnetar.admin.topic_values import SubscriptionStats, TopicStats
+from magnetar.admin.topic_values import TopicStats
 
 
 def missing_backlogs(
@@ -32,22 +32,17 @@ def missing_backlogs(
     return found
 
 
-def _deliverable(subscription: SubscriptionStats) -> int:
-    """Return the backlog without aborted messages, which are neither delivered nor replicated."""
-    return subscription.backlog_messages - subscription.aborted_messages
-
-
 def _gaps(here: TopicStats, there: TopicStats, new: int, target: str) -> Iterator[str]:
     """Describe the subscriptions of one topic that are missing or incomplete at the target cluster.
 
     `here` holds the source cluster's statistics, and `there` the target's. Delayed messages count
     as backlog, because each cluster moves them into the real backlog at a slightly different time.
     """
-    backlogs = {one.name: _deliverable(one) for one in there.subscriptions}
+    backlogs = {one.name: one.backlog_messages for one in there.subscriptions}
     for one in here.subscriptions:
         if not one.durable:
             continue
-        owed = _deliverable(one) + here.scheduled_messages
+        owed = one.backlog_messages + here.scheduled_messages
         cause = "" if one.replicated else "; it is not replicated"
         if one.name not in backlogs:
             yield (

@@ -318,8 +318,7 @@ def _gaps(topic: TopicStats) -> Iterator[str]:
     for link in topic.replication:
         if link.dropped_messages:
             yield f"messages removed before {link.cluster} got them: {link.dropped_messages:,}"
-        # Release 0.6 repeats the gap in `waiting`.
-        yield from filter(None, dict.fromkeys((link.waiting, values_gap(link))))
+        yield from filter(None, (link.waiting, values_gap(link)))
 
 
 def _complete_until(source: str, topics: Sequence[TopicStats]) -> OriginStats:

@@ -131,7 +131,6 @@ def _reduced(stats: TopicStats) -> TopicStats:
                 one.type,
                 durable=one.durable,
                 backlog_messages=one.backlog_messages,
-                aborted_messages=one.aborted_messages,
                 replicated=one.replicated,
             )
             for one in stats.subscriptions

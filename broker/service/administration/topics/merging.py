@@ -24,14 +24,12 @@ from magnetar.admin.topic_values import (
     Traffic,
 )
 
-_VALUES_STATUSES: Final = ("", "COMPARED", "COMPARING", "UNSUPPORTED", "FAILED")
-"""Release 0.6 reports `UNSUPPORTED` for a peer that cannot compare values."""
+_VALUES_STATUSES: Final = ("", "COMPARED", "COMPARING", "FAILED")
 _STATUSES: Final = ("ERROR", "RUNNING", "SUCCESS", "NOT_RUN")
 SUMMED: Final = (
     "backlog_messages",
     "unacknowledged_messages",
     "redelivering_messages",
-    "aborted_messages",
     "filtered_messages",
     "expired_messages",
     "dead_lettered_messages",
@@ -275,12 +273,11 @@ def sum_of_partitions(partitions: Sequence[SubscriptionStats]) -> SubscriptionSt
 
 def group_of_members(name: str, members: Sequence[SubscriptionStats]) -> SubscriptionStats:
     """Compute a broadcast group's statistics from the statistics of one or more members."""
-    slowest = max(members, key=lambda one: one.backlog_messages - one.aborted_messages)
+    slowest = max(members, key=lambda one: one.backlog_messages)
     return replace(
         _sum_of(name, members),
         members=tuple(members),
         backlog_messages=slowest.backlog_messages,
-        aborted_messages=slowest.aborted_messages,
         lag=slowest.lag,
         scheduled_messages=max(member.scheduled_messages for member in members),
         backlog_bytes=max(member.backlog_bytes for member in members),

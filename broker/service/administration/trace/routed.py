@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
 from broker.api.single_ids import stored_place
-from broker.features.groups.feature import GROUP
 from broker.features.queues.routing.names import queue_name
 from broker.service.administration.cluster.inspection import OwnerTrace
 from broker.service.administration.limits import PAYLOAD_BYTES
@@ -27,7 +25,6 @@ from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.scheduled_id import ScheduledId
 from magnetar.topic import TopicName
-from metadata.levels import PASSED_MESSAGES
 
 DEAD_LETTERS_S: Final = 3.0
 """How long one trace searches dead-letter topics."""
@@ -44,13 +41,11 @@ class RoutedTrace:
         catalog: AdministeredCatalog,
         search: TopicSearch,
         clock: Clock,
-        level: Callable[[], int],
     ) -> None:
         self._routing = routing
         self._catalog = catalog
         self._search = search
         self._clock = clock
-        self._level = level
 
     @reads("messages.trace")
     async def of(self, topic: str, message_id: MessageId | ScheduledId) -> MessageTrace:
@@ -80,14 +75,9 @@ class RoutedTrace:
         return replace(trace, subscriptions=tuple(named))
 
     async def _at_owner(self, name: TopicName, message_id: MessageId | ScheduledId) -> OwnerTrace:
-        trace, targets = await self._routing.at_owner(
+        return await self._routing.at_owner(
             name, lambda owner, full: owner.inspection.trace(full, message_id)
         )
-        if self._level() < PASSED_MESSAGES:
-            subscriptions = tuple(map(_doubted, trace.subscriptions))
-            others = tuple(_doubted(x) if x.kind == GROUP.code else x for x in trace.others)
-            trace = replace(trace, subscriptions=subscriptions, others=others)
-        return OwnerTrace(trace, targets)
 
     async def _of_copy(self, copy: StoredMessage) -> OwnerTrace:
         return await self._at_owner(TopicName.parse(copy.topic_name), copy.message_id)
@@ -135,12 +125,6 @@ class RoutedTrace:
             if not (token := page.next_page):
                 return ""
         return f'the topic is too long; use `magnetar search --where "{query.where}"` on it'
-
-
-def _doubted(row: SubscriptionTrace) -> SubscriptionTrace:
-    """Return the row of an owner that may call every message out of the backlog acknowledged."""
-    reason = "it is out of the backlog; the cause is known once all brokers are upgraded"
-    return replace(row, state="unknown", reason=reason) if row.state == "acknowledged" else row
 
 
 def _with_letter(trace: SubscriptionTrace, letters: list[StoredMessage]) -> SubscriptionTrace:

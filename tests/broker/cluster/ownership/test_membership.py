@@ -144,4 +144,4 @@ async def test_a_broker_that_has_not_seen_its_own_registration_uses_its_own_leve
         broker = (await made.broker("b1")).broker
         monkeypatch.setattr(broker.directory, "all", tuple)
 
-        assert broker.parts.site.level() == LEVEL
+        assert broker.parts.format_level() == LEVEL

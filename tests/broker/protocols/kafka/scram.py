@@ -9,7 +9,6 @@ from base64 import b64decode, b64encode
 import pytest
 
 from broker.protocols.kafka.messages import cluster
-from metadata.levels import LEVEL
 from tenants.passwords import HASH_NAMES, SCRAM_SHA_512
 from tenants.users import UserAdministration
 from tests.broker.access.guarded import access, prepare
@@ -55,7 +54,7 @@ async def accepts(node, user: str, password: str, mechanism: str = SCRAM_SHA_512
 @pytest.fixture
 async def users(made):
     session = made.store.open_session()
-    yield UserAdministration(session, lambda: LEVEL)
+    yield UserAdministration(session)
     await session.close()
 
 

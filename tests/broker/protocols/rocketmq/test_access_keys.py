@@ -26,7 +26,6 @@ from magnetar.errors import (
     Unauthorized,
 )
 from magnetar.runtime.clock import SystemClock
-from metadata.levels import LEVEL
 from metadata.users import UserRepository
 from server.tools.metadata_transfer import _read_all
 from tenants.secret_cipher import SecretCipher
@@ -180,7 +179,7 @@ async def test_a_secret_needs_its_key_and_its_record(made, file):
             cipher.decrypt(*moved)
     file.write_text("short")
     for path, problem in [("", "need --secrets-key"), (str(file), "line 1 of")]:
-        users = UserAdministration(session, lambda: LEVEL, cipher=SecretCipher(path))
+        users = UserAdministration(session, cipher=SecretCipher(path))
         with pytest.raises(NotSupported, match=problem):
             await users.create_access_key("shop", "app")
 

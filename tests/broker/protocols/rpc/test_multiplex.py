@@ -165,9 +165,8 @@ async def test_an_idle_producer_has_no_timer_on_either_side():
 
 
 async def test_a_broker_of_an_older_release_is_refused_at_once(calls, monkeypatch):
-    monkeypatch.setattr("broker.protocols.rpc.service.FEATURES", ("multiplex", "lookup-topics"))
-    monkeypatch.setattr("broker.protocols.rpc.service.__version__", "0.5.0")
-    refusal = r"runs release 0\.5\.0, which is too old; upgrade all brokers .* to release 0\.6"
+    monkeypatch.setattr("broker.protocols.rpc.service.__version__", "0.6.0")
+    refusal = r"runs release 0\.6\.0, which is too old; upgrade all brokers .* to release 0\.7"
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         with pytest.raises(NotSupported, match=refusal):
             await client.create_producer(TOPIC)

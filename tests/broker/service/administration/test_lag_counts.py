@@ -11,7 +11,6 @@ from broker.features.groups.feature import Groups
 from broker.features.groups.offset_mirror import OffsetMirror
 from broker.protocols.kafka.messages import groups
 from magnetar import InitialPosition
-from metadata.levels import LAG_STARTS
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import client
 from tests.broker.protocols.kafka.conftest import quick_mirror
@@ -217,20 +216,6 @@ async def test_a_group_without_a_commit_prevents_no_deletion_and_reads_the_next_
     await until_shown(shop, Shown(0))
     await shop.join("g", 1)
     await until_shown(shop, Shown(4, True))
-
-
-@extended
-async def test_assignments_wait_for_the_level_that_stores_them(shop: Shop, monkeypatch) -> None:
-    with monkeypatch.context() as patch:
-        patch.setattr("broker.features.groups.offset_mirror.LAG_STARTS", LAG_STARTS + 1)
-        member = await shop.join("g", 0, 1)
-        await shop.commit("g", 7, member=member)
-        await until_shown(shop, Shown(3))
-        assert "lag at least 3" in await shop.command("get", "g", f"--namespace={SALES}")
-    for feature in features(shop):
-        feature.maintain()
-
-    await until_shown(shop, Shown(7, True))
 
 
 @extended

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from broker.topic.forwarding import redrive
 from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition, MessageId
 from magnetar.errors import TopicNotFound
-from metadata.levels import LEVEL
 from tests.broker.redriving import WAIT_MS, fail, waiting
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
@@ -232,17 +230,6 @@ async def test_the_letters_of_a_lost_subscription_do_not_stop_those_of_another(c
 
     assert (report.moved, report.refused) == (2, 2)
     assert await waiting(client, "t", "billing") == ["a", "b"]
-
-
-async def test_it_is_refused_while_a_server_would_give_it_to_everyone(client, monkeypatch):
-    await dead_letters(client, "a")
-    monkeypatch.setattr(redrive, "RECIPIENTS", LEVEL + 1)
-
-    report = await client.redrive(DEAD)
-
-    assert (report.moved, report.refused) == (0, 1)
-    assert "needs this release on all servers" in report.problem
-    assert (await client.redrive(DEAD, to="t")).moved == 1
 
 
 @pytest.mark.parametrize("is_unloaded", [False, True])

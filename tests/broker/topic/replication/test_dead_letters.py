@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from broker.topic.replication import redrive_sites
-from broker.topic.replication.replica import Replica
 from broker.topic.replication.selection import Selection
 from broker.topic.replication.topic_replication import TopicReplication
 from magnetar import Client, InitialPosition
@@ -209,14 +208,3 @@ async def test_a_subscription_that_is_not_replicated_belongs_to_its_site():
         assert (report.moved, report.refused) == (1, 0)
         await east.drained()
         assert (await east.backlog(), await west.backlog()) == (["poison"], [])
-
-
-async def test_a_redrive_is_refused_beside_a_peer_that_would_give_it_to_everyone(monkeypatch):
-    monkeypatch.setattr(Replica, "obeys_recipients", False)
-    async with clusters("east", "west", replicate_subscriptions=True) as (east, west):
-        await dead_at_both(east, west)
-
-        report = await east.client.redrive(DEAD)
-
-        assert (report.moved, report.refused) == (0, 1)
-        assert "needs this release on all servers of cluster west" in report.problem

@@ -8,18 +8,17 @@ from magnetar.errors import NotSupported
 from magnetar.wire import broker_pb2 as pb
 from tests.broker.topic.replication.clusters import TOPIC, clusters
 
-REMEDY = "upgrade all brokers of that cluster to release 0.6 or newer"
+REMEDY = "upgrade all brokers of that cluster to release 0.7 or newer"
 
 
-@pytest.mark.parametrize("lacking", ["accepts_parts", "accepts_groups"])
-async def test_the_backlog_waits_for_an_outdated_peer_and_doctor_names_it(monkeypatch, lacking):
+async def test_the_backlog_waits_for_an_outdated_peer_and_doctor_names_it(monkeypatch):
     async with clusters("east", "west") as (east, west):
         dialer = east.node.broker.parts.site.dialer
         open_link = dialer.open
 
         async def open_outdated(opening):
             link, reply = await open_link(opening)
-            reply.ClearField(lacking)
+            reply.ClearField("obeys_recipients")
             return link, reply
 
         async def findings():
@@ -33,7 +32,7 @@ async def test_the_backlog_waits_for_an_outdated_peer_and_doctor_names_it(monkey
 
             [link], [(problem, remedy)] = await east.links(), await findings()
             assert (link.connected, link.backlog_messages) == (False, 2)
-            assert "cluster west has a broker of a release before 0.6" in problem
+            assert "cluster west has a broker of a release before 0.7" in problem
             assert remedy == REMEDY
             assert await west.texts() == []
 

@@ -7,9 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from broker.topic.replication import receiver
 from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY
-from metadata.levels import LEVEL
 from tests.broker.topic.replication.backups import settle, two_sites
 from tests.broker.topic.replication.clusters import TOPIC, clusters
 from tests.support.waiting import eventually
@@ -35,19 +33,6 @@ async def test_sites_that_send_one_key_at_once_keep_the_same_message() -> None:
         await eventually(lambda: not (east.unlogged or west.unlogged))
         texts = [await one.texts() for one in sites]
         assert texts in ([["east"]] * 2, [["west"]] * 2)
-
-
-async def test_a_peer_without_keys_drops_the_replaced_message(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(receiver, "SCHEDULE_KEYS", LEVEL + 1)
-    async with clusters("east", "west") as (east, west):
-        producer = await east.client.create_producer(TOPIC)
-        for text in (b"old", b"newer"):
-            await producer.send(text, {SCHEDULE_KEY_PROPERTY: "a"}, deliver_after=600)
-            await east.drained()
-        listed = await (await west.topic()).schedule.list()
-        assert [one.size_bytes for one in listed.messages] == [len(b"newer")]
 
 
 @pytest.mark.extended

@@ -269,15 +269,17 @@ async def test_a_retention_that_is_set_wins_until_it_is_removed(
     assert await site.retention_ms() == WEEK_MS
 
 
-async def test_a_topic_that_kafka_creates_follows_a_later_retention_of_its_namespace(site):
+@pytest.mark.parametrize("beside", [{}, {"retention_minutes": 7 * 24 * 60}], ids=["now", "by 0.7"])
+async def test_a_topic_that_kafka_creates_follows_a_later_retention_of_its_namespace(site, beside):
     async with kafka.connected(site.node.kafka_address) as raw:
         for topic in ("t", "week"):
             assert not (await raw.create(topic)).error
             await kafka_writes(site, topic)
-    stored, _ = await PolicyRepository(site.machine.sessions["b1"]).get_topic(
-        TopicName.parse("t").full
-    )
-    assert stored.policies["retention_minutes"] == 7 * 24 * 60, "for older brokers and peers"
+            if beside:
+                await site.admin.policies.set({"created_by_kafka": True, **beside}, topic=topic)
+    repository = PolicyRepository(site.machine.sessions["b1"])
+    stored, _ = await repository.get_topic(TopicName.parse("t").full)
+    assert stored.policies == {"created_by_kafka": True, "retention_for_kafka": True, **beside}
     await site.admin.policies.set({"retention_minutes": "7d"}, topic="week")
 
     await site.admin.policies.set({"retention_minutes": -1}, namespace=NAMESPACE)

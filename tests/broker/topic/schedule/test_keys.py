@@ -11,7 +11,6 @@ from broker.api.half_messages import HELD_MS
 from broker.api.requests import Receipt
 from broker.features.queues.routing import message as amqp
 from broker.settings import BlockLimits, BrokerLimits
-from broker.topic.publishing import delayed_intake
 from broker.topic.schedule.core import State
 from broker.topic.schedule.interface import ScheduleResult
 from broker.topic.schedule.keys.naming import digest_of
@@ -19,9 +18,8 @@ from broker.topic.schedule.runs.keys import MAX_FILTER_WORDS, KeyFilter
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.entry.headers import encode_headers
-from magnetar.errors import InvalidArgument, NotSupported
+from magnetar.errors import InvalidArgument
 from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY, SCHEDULED_AS_PROPERTY
-from metadata.levels import LEVEL
 from tests.broker import backing_up
 from tests.broker.topic.schedule.scheduled import (
     HOUR_MS,
@@ -254,13 +252,6 @@ async def test_bad_keys_are_refused(keys: list[str], due_ms: int) -> None:
         receipt = await send(await Publisher.open(node, "p"), *((key, b"", due_ms) for key in keys))
         assert isinstance(receipt.error, InvalidArgument) and "schedule key" in str(receipt.error)
         assert not (await node.topic()).schedule.core.next_sequence
-
-
-async def test_keys_wait_for_the_end_of_an_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(delayed_intake, "SCHEDULE_KEYS", LEVEL + 1)
-    async with world() as made:
-        receipt = await send(await Publisher.open(await made.broker(), "p"), ("a", b"", 1))
-        assert isinstance(receipt.error, NotSupported) and "upgrade" in str(receipt.error)
 
 
 def test_the_filter_spares_most_reads_and_has_a_largest_size() -> None:

@@ -11,7 +11,6 @@ from confluent_kafka import Consumer
 
 from magnetar import InitialPosition
 from magnetar.admin.inspection_values import SubscriptionTrace
-from metadata.levels import MINIMUM, SteadyLevel
 from tests.broker.protocols.http.console.kafka_groups import commit, settings
 from tests.broker.protocols.http.console.protocol_clients import on_channel
 from tests.broker.protocols.http.console.world import World, namespace_of
@@ -116,28 +115,6 @@ async def test_a_group_tells_a_reset_from_a_commit(all_ports: World) -> None:
     await commit_to(3)  # the partition may only learn of the second commit
     await commit_to(5)
     await eventually(states, ["unknown", "acknowledged", "reset", "acknowledged", "acknowledged"])
-
-
-async def test_nothing_is_green_or_stored_while_an_older_broker_may_run(
-    world: World, monkeypatch
-) -> None:
-    admin, topic = world.client.admin, await world.topic()
-    monkeypatch.setattr(SteadyLevel, "update", lambda *_: MINIMUM)
-    await admin.topics.create(topic := f"{topic}-old")
-    await admin.subscriptions.create(topic, "old")
-    await world.publish(topic, "a", "b", "c")
-    await admin.subscriptions.skip(topic, "old", 1)
-
-    async def consume() -> None:
-        async with await world.client.subscribe(topic, "old") as consumer:
-            await consumer.acknowledge(await consumer.receive(30_000))
-
-    await consume()
-    assert await states_of(world, topic, "old") == ["skipped", "unknown", "waiting"]
-    await admin.topics.unload(topic)
-    monkeypatch.undo()
-    await consume()
-    assert await states_of(world, topic, "old") == ["unknown", "unknown", "acknowledged"]
 
 
 async def test_a_list_counts_the_properties_that_it_leaves_out(world: World, user) -> None:
