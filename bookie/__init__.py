@@ -39,6 +39,7 @@ Background work:
 - ``garbage``: removes the data of deleted ledgers
 - ``compaction``: chooses the files that consist mostly of deleted data
 - ``mover``: copies the live entries of such files, and deletes the files
+- ``erasure``: rewrites every file that has deleted data, when an operator asks for it
 - ``read_turns``: limits reads to leave time for writes
 - ``repair``: finds lost or damaged entries and copies them from other bookies
 

@@ -15,6 +15,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from itertools import compress
 from typing import Final
 
 from bookie.compaction import Compactor
@@ -50,6 +51,7 @@ ABSENT_FOR_S: Final = 12.0
 After a leader loses its quorum, its followers serve stale reads until the leader steps down. That
 takes at most `syncLimit` + 1 ticks. Usually `syncLimit` is 5 and a tick is 2 s.
 """
+_MIN_SLEEP_S: Final = 0.01
 
 LedgerExists = Callable[[LedgerId], Awaitable[bool]]
 """Returns whether the ledger has metadata. Raises MetadataError if that is uncertain."""
@@ -98,7 +100,7 @@ class GarbageCollector:
         self._lock = asyncio.Lock()
         self._others_from = 0
         self._requests = 0
-        """The number of callers of `collect`, who wait for the round in progress too."""
+        """The number of callers who wait, also for the round in progress."""
         self.rounds = 0
         self.last = GarbageResult()
 
@@ -124,6 +126,36 @@ class GarbageCollector:
             return await self._collect(full_scan=full_scan)
         finally:
             self._requests -= 1
+
+    async def delete_all_absent(self) -> None:
+        """Delete every ledger that the metadata lacks now, after the wait for the second read.
+
+        Raises MetadataError or StorageError if one of them may be left.
+        """
+        self._requests += 1
+        try:
+            job = self._storage.background.begin(is_urgent=lambda: True)
+            if waiting := await self._check(await self._storage.ledger_ids(job), job):
+                due_s = max(waiting.values()) + self._absent_for_s
+                while (left_s := due_s - self._clock.monotonic_s()) >= 0:
+                    await self._clock.sleep(max(left_s, _MIN_SLEEP_S))
+                waiting = await self._check([*waiting], job)
+        finally:
+            self._requests -= 1
+        if waiting:
+            raise StorageError(
+                f"cannot record the deletion of ledger {min(waiting)}: the disk is full, or the"
+                " metadata was unavailable meanwhile; check both"
+            )
+
+    async def _check(self, ledgers: list[LedgerId], job: Job) -> dict[LedgerId, float]:
+        """Delete those that are proven absent. Return since when each other absent one is so."""
+        async with self._lock:
+            _, complete = await self._delete_absent(await self._by_list(ledgers, True), job)
+            if not complete:
+                raise MetadataError("a read of the metadata has failed, as the bookie's log says")
+            since_s = self._absent_since_s
+            return {one: since_s[one] for one in ledgers if one in since_s}
 
     async def _collect(self, *, full_scan: bool) -> GarbageResult:
         async with self._lock:
@@ -174,7 +206,7 @@ class GarbageCollector:
                     absent = await self._absent(some)
                     done = await asyncio.gather(*map(self._storage.states.delete_ledger, absent))
                     deleted += sum(done)
-                    for ledger_id in absent:
+                    for ledger_id in compress(absent, done):
                         del self._absent_since_s[ledger_id]
                         _log.info(
                             "deleted ledger %d, which does not exist in the metadata", ledger_id

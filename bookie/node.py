@@ -20,6 +20,7 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 from bookie.compaction import Compactor
+from bookie.erasure import Eraser
 from bookie.garbage import GarbageCollector
 from bookie.identity import adopt, establish_identity, repair_cookie
 from bookie.index import Index
@@ -152,6 +153,7 @@ class BookieNode:
             interval_s=settings.gc_interval_s,
             absent_for_s=settings.absent_for_s,
         )
+        self._eraser = Eraser(self.storage, self.garbage, self._compactor, self._refresh_metadata)
         self._restore_detector = RestoreDetector(
             self.storage,
             self._disk,
@@ -281,6 +283,7 @@ class BookieNode:
             clock=self._clock,
             random_=self._random,
             limits=settings.server_limits,
+            start_erasure=self._eraser.start,
         )
         await self.server.start(settings.listen)
         self.storage.background.server_started()
@@ -352,6 +355,7 @@ class BookieNode:
         self.registered = False
         if self.server is not None:
             await self.server.stop()
+        await self._eraser.stop()
         started = self.storage.serving
         await self.storage.stop()
         if started:
@@ -367,6 +371,12 @@ class BookieNode:
         if self.storage.states.node_state.limbo_ceiling == ALL_LEDGERS:
             highest: LedgerId = await self._ledgers.allocate()
             await self.storage.states.bound_limbo(highest)
+
+    async def _refresh_metadata(self) -> None:
+        """Make later reads see all earlier deletions. A replica cannot lag behind our own write."""
+        await self._restore_detector.check()  # before the write moves the counter that it compares
+        await self._ledgers.allocate()
+        self._ledger_folders.clear()
 
     async def _ledger_exists(self, ledger_id: LedgerId) -> bool:
         """Return whether garbage collection must keep the ledger's data (R19).

@@ -26,6 +26,7 @@ from ledger.add_frames import (
     decode_add_records,
     encode_add_records_reply,
 )
+from ledger.erasure_call import ERASE_FRAME, HEARTBEAT_S, EraseReply, Stage, encode_erase_reply
 from ledger.handshake import NONCE_BYTES, HandshakeState, ServerHandshake, encode_error
 from ledger.wire import (
     Kind,
@@ -67,9 +68,11 @@ class BookieServer:
         clock: Clock,
         random_: random.Random,
         limits: ServerLimits | None = None,
+        start_erasure: Callable[[], asyncio.Task[EraseReply]] | None = None,
     ) -> None:
         """Create the server. `random_` generates nonces, so production must use `SystemRandom`."""
         self.storage = storage
+        self.start_erasure = start_erasure
         self.limits = limits if limits is not None else ServerLimits()
         self._network = network
         self._keys = keys
@@ -147,6 +150,7 @@ class _ServerLink:
         self._closed = False
         self._loop = asyncio.get_running_loop()
         self._add_replies: list[bytes] = []
+        self._erasure_report: asyncio.Task[None] | None = None
         max_bytes = server.limits.max_unsent_bytes
         self._reads = _Reads(ReadAccount(self._storage.read_pool, max_bytes))
         self._fencing_reads = _Reads(ReadAccount(self._storage.recovery_pool, max_bytes))
@@ -163,6 +167,8 @@ class _ServerLink:
             elif frame and frame[0] == _ADD_RECORDS:
                 request_id, records = decode_add_records(frame)
                 self._add(records, partial(self._reply_to_adds, request_id, self._now_s()))
+            elif frame == ERASE_FRAME:
+                self._erase()
             else:
                 self._dispatch(frame)
         except InvalidFrame as error:
@@ -188,6 +194,8 @@ class _ServerLink:
         self._add_replies.clear()
         for task in [*self._reads.tasks, *self._fencing_reads.tasks]:
             task.cancel()
+        if self._erasure_report is not None:
+            self._erasure_report.cancel()
         self._link.close()
         self._forget(self)
 
@@ -213,6 +221,17 @@ class _ServerLink:
 
     def _add(self, records: AddRecords, on_done: OnStatuses) -> None:
         self._storage.adds.store(records, _logged(records, on_done) if self._logs_adds else on_done)
+
+    def _erase(self) -> None:
+        if self._erasure_report is not None or self._server.start_erasure is None:
+            raise InvalidFrame("unexpected ERASE frame: a connection can ask for one erasure")
+        self._erasure_report = self._loop.create_task(self._report(self._server.start_erasure()))
+
+    async def _report(self, erasure: asyncio.Task[EraseReply]) -> None:
+        while not erasure.done():
+            self._link.send(encode_erase_reply(EraseReply(Stage.WORKING)))
+            await asyncio.wait([erasure], timeout=HEARTBEAT_S)
+        self._link.send(encode_erase_reply(erasure.result()))
 
     def _dispatch(self, frame: memoryview) -> None:
         request_id, message = decode_message(frame)

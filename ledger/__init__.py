@@ -59,6 +59,7 @@ The logs of a topic:
 - ``offloaded_ledgers``: moves closed ledgers to an object store
 - ``moved_ledgers``: finds the objects that a restored or outdated record does not name
 - ``doomed_ledgers``: deletes the ledgers that were removed from a topic
+- ``erasure_call``: asks a bookie to erase the deleted ledgers from its files
 - ``load_admission``: admits the loads of topics by their work
 - ``warm_start``: prepares a broker to take over a topic quickly
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from ledger.add_frames import AddList, OnStatuses
+from ledger.erasure_call import EraseReply
 from ledger.framed_client import BookieClientLimits, FramedBookieClient
 from ledger.wire import AddRequest, ReadLacReply, ReadLacRequest, ReadReply, ReadRequest, Status
 from magnetar.ids import BookieId
@@ -46,6 +47,12 @@ class BookieClient(Protocol):
 
     async def read_lac(self, bookie: BookieId, request: ReadLacRequest) -> ReadLacReply:
         """Read the highest LAC that the bookie knows."""
+
+    async def erase(self, bookie: BookieId) -> EraseReply:
+        """Wait until the bookie's files have no entry of a deleted ledger (R28).
+
+        Unlike the other calls, this has no deadline, and raises MagnetarError if it fails.
+        """
 
     async def close(self) -> None:
         """Close all connections. Pending requests complete with UNKNOWN."""

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from ledger.bookie_client import BookieClient
 from ledger.copy_sender import CopySender
 from ledger.distribution import QuorumCoverage
+from ledger.erasure_call import EraseReply
 from ledger.fresh_id import RESERVED_S, FreshIds, ReservedId
 from ledger.health import BookieHealth
 from ledger.ledger_record import LedgerRecords
@@ -508,6 +509,10 @@ class LedgerStore:
         if (await self._restorations.read()).may_lack(ledger_id):
             await self._unclaimed.give_up(ledger_id)  # or bookies would keep it as unclaimed
         await self._records.repository.delete(ledger_id)
+
+    async def erase_on(self, bookie: BookieId) -> EraseReply:
+        """Wait until the bookie's files have nothing of a deleted ledger. Raises MagnetarError."""
+        return await self._client.erase(bookie)
 
     async def exists(self, ledger_id: LedgerId) -> bool:
         """Return whether the ledger exists. Raises MetadataError if that is uncertain."""

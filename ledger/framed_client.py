@@ -9,6 +9,8 @@ from functools import partial
 
 from ledger.add_frames import AddList, OnStatuses
 from ledger.bookie_link import BookieLink
+from ledger.erasure_call import EraseReply, request_erasure
+from ledger.handshake import NONCE_BYTES, ClientHandshake
 from ledger.limits import BookieClientLimits
 from ledger.wire import (
     AddRequest,
@@ -20,6 +22,7 @@ from ledger.wire import (
     encode_read,
     encode_read_lac,
 )
+from magnetar.errors import ConnectionFailed
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network
@@ -100,6 +103,13 @@ class FramedBookieClient:
         future: asyncio.Future[ReadLacReply] = asyncio.get_running_loop().create_future()
         self.read_lac_nowait(bookie, request, partial(_settle, future))
         return await future
+
+    async def erase(self, bookie: BookieId) -> EraseReply:
+        if (address := self._resolve(bookie)) is None:
+            raise ConnectionFailed("it is not registered; start it")
+        handshake = ClientHandshake(self._keys.current, bookie, self._random.randbytes(NONCE_BYTES))
+        timeout_s = self._limits.connect_timeout_s
+        return await request_erasure(self._network, address, handshake, timeout_s)
 
     def check_links(self) -> set[BookieId]:
         """Return the registered bookies whose last connection attempt failed.

@@ -43,7 +43,9 @@ _ERROR = struct.Struct(">BQB")
 
 RECORD_ADDS: Final = 16
 """The feature bit for ADD_RECORDS frames. A side that lacks it is too old, and is refused."""
-FEATURES: Final = RECORD_ADDS
+ERASURE: Final = 32
+"""The feature bit for ERASE frames, which release 0.7.0 lacks."""
+FEATURES: Final = RECORD_ADDS | ERASURE
 """The protocol features that this version supports, as a bit mask. The lower bits are reserved."""
 
 
@@ -95,6 +97,8 @@ class ClientHandshake:
         self._transcript = b""
         self.state = HandshakeState.AWAIT_CHALLENGE
         self.version = 0
+        self.features = 0
+        """The features that both sides support."""
 
     def hello(self) -> bytes:
         """Return the first frame to send."""
@@ -128,7 +132,7 @@ class ClientHandshake:
                 f"invalid CHALLENGE frame: expected at least {_CHALLENGE.size} bytes, got"
                 f" {len(frame)}"
             )
-        _, _, self.version, features, _ = _CHALLENGE.unpack_from(frame)
+        _, _, self.version, self.features, _ = _CHALLENGE.unpack_from(frame)
         bookie_id = bytes(frame[_CHALLENGE.size :])
         if not PROTOCOL_VERSION_MIN <= self.version <= PROTOCOL_VERSION_MAX:
             raise InvalidFrame(
@@ -139,7 +143,7 @@ class ClientHandshake:
             raise Unauthorized(
                 f"expected bookie {self._bookie_id} at this address, but found {bookie_id!r}"
             )
-        _require_record_adds(features, f"bookie {self._bookie_id}")
+        _require_record_adds(self.features, f"bookie {self._bookie_id}")
         self._transcript = self._hello + bytes(frame)
         return _PROOF.pack(Kind.PROOF, 0, _mac(self._key, b"client", self._transcript))
 

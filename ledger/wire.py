@@ -9,9 +9,9 @@
     READ_LAC     u64 ledger | u8 flags
     READ_LAC_REPLY  u8 status | i64 LAC | i64 last entry
 
-The handshake frames are in `ledger.handshake`, and those of adds in `ledger.add_frames`. The codec
-does no I/O. The bodies of read replies are copied. Every decoder raises InvalidFrame on malformed
-bytes.
+The handshake frames are in `ledger.handshake`, those of adds in `ledger.add_frames`, and those of
+an erasure in `ledger.erasure_call`. The codec does no I/O. The bodies of read replies are copied.
+Every decoder raises InvalidFrame on malformed bytes.
 """
 
 from __future__ import annotations
@@ -51,6 +51,8 @@ class Kind(IntEnum):
     READ_LAC_REPLY = 21
     ADD_RECORDS = 23
     ADD_RECORDS_REPLY = 24
+    ERASE = 25
+    ERASE_REPLY = 26
 
 
 class Status(IntEnum):

@@ -519,6 +519,7 @@ _ENTRIES: Final = (
             "clusters.failover",
             "ledgers.adopt",
             "ledgers.drop",
+            "ledgers.erase",
             "ledgers.list",
             "ledgers.take_over",
             "policies.set_isolation",

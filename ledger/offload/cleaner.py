@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
@@ -22,7 +23,7 @@ from ledger.offload.store import OffloadStore, Upload
 from ledger.offload.survey import Survey, survey
 from ledger.offload.transfer import within
 from magnetar.concurrency.together import all_done, for_each
-from magnetar.errors import MagnetarError
+from magnetar.errors import MagnetarError, ResourceInUse
 from magnetar.ids import LedgerId
 from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
@@ -30,6 +31,7 @@ from metadata.backups import is_backup_running
 from metadata.ledgers import LedgerRepository
 from metadata.offloads import ObjectStoreRepository
 from metadata.store import MetadataStore, SessionState
+from metadata.topics import NO_LEDGER_ID
 from metadata.unclaimed_ledgers import UnclaimedLedgers
 
 MAX_PENDING: Final = 100_000
@@ -42,6 +44,18 @@ ADOPTION_TIMEOUT_MS: Final = 600_000
 """The time after which the ledgers of an interrupted adoption are unclaimed again."""
 
 _log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Leftovers:
+    """The number of objects that an erasure has deleted, and what it had to leave."""
+
+    deleted_objects: int = 0
+    inherited: Sequence[Upload] = ()
+    """The unneeded objects from before a restore, which stay until a takeover (O6)."""
+    unclaimed: Sequence[LedgerId] = ()
+    generations: Sequence[str] = ()
+    """The generations of other copies of this cluster that have objects in the store."""
 
 
 class ObjectCleaner:
@@ -190,6 +204,34 @@ class ObjectCleaner:
             original = await survey_original(self._store, self._metadata)
             await for_each(self._delete_one, original.deletable, AT_ONCE)
         return is_done
+
+    async def erase(self) -> Leftovers:
+        """Delete every unneeded object that this cluster may delete, and return the others (R28).
+
+        Raises ResourceInUse if a backup prevents it.
+        """
+        has_marker = await self._store.check_marker()
+        found = await survey(self._store, self._metadata)
+        generations = found.generations
+        unneeded = [one for one in found.unneeded if one.ledger_id != NO_LEDGER_ID]
+        owned = generations.owned if has_marker else frozenset()
+        if not await self._delete(own := [one for one in unneeded if one.generation in owned]):
+            raise ResourceInUse(
+                f"cannot delete {len(own):,} offloaded objects while a backup is running; wait for"
+                " its end, or run `magnetar backup cancel`"
+            )
+        original = await survey_original(self._store, self._metadata)
+        await for_each(self._delete_one, original.deletable, AT_ONCE)
+        others = [one for one in unneeded if one.generation not in owned]
+        return Leftovers(
+            deleted_objects=len(own) + len(original.deletable),
+            inherited=[one for one in others if one.generation in generations.ancestors],
+            unclaimed=sorted({*found.unclaimed, *original.unclaimed}),
+            generations=sorted(
+                {one.generation for one in others} - generations.ancestors
+                | original.objects.keys() - {*original.taken}
+            ),
+        )
 
     async def _delete(self, uploads: Sequence[Upload]) -> bool:
         if not uploads:

@@ -49,7 +49,7 @@ SECRET_VARIABLE = "LIFECYCLE_TOKEN_KEY"
 KEY = Key("HS256", b"a secret of thirty-two bytes or more")
 ROOT_TOKEN = KEY.sign({"sub": "root"})
 ACCESS = AccessSettings(AccessControlMode.ENFORCE, f"env:{SECRET_VARIABLE}", superusers=("root",))
-BOOKIE = replace(SMALL_BOOKIE, only_copy=True)
+BOOKIE = replace(SMALL_BOOKIE, only_copy=True, absent_for_s=0.2)
 LIMITS = BrokerLimits(
     maintenance_interval_s=2,
     schedule_scan_interval_s=2,

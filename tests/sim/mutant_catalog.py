@@ -456,6 +456,18 @@ CATALOG: tuple[Mutant, ...] = (
         workload="log",
     ),
     _mutant(
+        "erasure_trusts_the_tombstones",
+        "R28: an erasure passes the entries of a ledger whose tombstone is gone",
+        ("bookie/erasure.py", "index.usage(file_id, ledger_id) > 0 and not", "not"),
+        workload="log",
+    ),
+    _mutant(
+        "erasure_without_every_bookie",
+        "R28: an erasure succeeds although a bookie has not confirmed it",
+        ("broker/service/administration/erasure/steps.py", "if failures:", "if not replies:"),
+        workload="log",
+    ),
+    _mutant(
         "request_stored_in_its_first_ledger",
         "R23: all adds of a request are taken for those of its first ledger",
         ("bookie/adds.py", "ledger = loaded(ledger_id)", "ledger = admitted"),

@@ -23,6 +23,10 @@ TESTS = {
     "/test_forwarding_faults.py::test_a_dead_letter_stays_unacknowledged_until_it_is_stored",
     "decommission_does_not_wait": "tests/server/tools/test_tools.py"
     "::test_a_decommission_names_the_topic_whose_only_copy_is_lost",
+    "erasure_trusts_the_tombstones": "tests/bookie/test_erasure.py"
+    "::test_R28_entries_that_no_counter_knows_are_erased[False-None]",
+    "erasure_without_every_bookie": "tests/broker/service/administration/test_erasure.py"
+    "::test_R28_an_erasure_fails_while_a_bookie_is_away[True]",
     "garbage_on_doubt": "tests/bookie/test_garbage.py"
     "::test_R19_only_provably_absent_ledgers_are_deleted",
     "offload_before_checkpoint": "tests/broker/topic/retention/test_offloader.py"

@@ -30,4 +30,5 @@ The subjects:
 - `cluster`, `diagnosis`: the figures, events and problems of the cluster
 - `sites`: peer clusters and failovers
 - `backups`: backups, and unclaimed ledgers
+- `erasure`: removes deleted ledgers from disks and the object store
 """

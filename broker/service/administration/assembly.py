@@ -39,6 +39,8 @@ from broker.service.administration.devices.routed import Devices
 from broker.service.administration.diagnosis.inactive_permissions import InactivePermissions
 from broker.service.administration.diagnosis.operations import Diagnosis
 from broker.service.administration.diagnosis.outdated_configs import OutdatedConfigs
+from broker.service.administration.erasure.operations import Erasures
+from broker.service.administration.erasure.steps import ErasureSteps
 from broker.service.administration.groups.listing import GroupListing
 from broker.service.administration.groups.routed import ConsumerGroups
 from broker.service.administration.groups.shares import ShareAdministration
@@ -237,6 +239,7 @@ def administration_of(
             broker.parts.offloading.store if broker.parts.offloading else None,
             broker.spawn,
         ),
+        erasures=Erasures(broker, ErasureSteps(broker, store, resume_deletion)),
         backups=Backups(broker, restores),
         patterns=Patterns(store, clock),
         search=search,

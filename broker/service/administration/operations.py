@@ -32,6 +32,7 @@ from broker.service.administration.definitions.exporter import DefinitionsExport
 from broker.service.administration.definitions.importer import DefinitionsImporter
 from broker.service.administration.devices.routed import Devices
 from broker.service.administration.diagnosis.operations import Diagnosis
+from broker.service.administration.erasure.operations import Erasures
 from broker.service.administration.groups.listing import GroupListing
 from broker.service.administration.groups.routed import ConsumerGroups
 from broker.service.administration.messages.dead_letters import DeadLetters
@@ -86,6 +87,7 @@ __all__ = [
     "DefinitionsImporter",
     "Devices",
     "Diagnosis",
+    "Erasures",
     "EventListing",
     "Exchanges",
     "Failover",
@@ -201,6 +203,7 @@ class AdministrationApi:
     failover: Failover
     backups: Backups
     unclaimed: Ledgers
+    erasures: Erasures
     steps: Steps
 
     if not TYPE_CHECKING:  # mypy would accept any attribute name

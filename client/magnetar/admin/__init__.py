@@ -30,6 +30,7 @@ Modules:
 - `clusters`: peer clusters and failover.
 - `ledgers`: ledgers that are missing from the metadata after a backup was restored.
 - `backups`, `backup_values`: backups of the whole cluster.
+- `erasure_values`: the results of erasing deleted data.
 - `values`, `topic_values`, `schedule_values`, `inspection_values`, `exchange_values`: the result
   types, which brokers use too.
 - `backlog_rows`: subscriptions, queues, groups and MQTT sessions in one table.

@@ -63,7 +63,7 @@ class Admin:
         events: The history of this cluster.
         brokers: The brokers of this cluster.
         bookies: The bookies of this cluster.
-        ledgers: Ledgers that are missing from the metadata after a backup was restored.
+        ledgers: The erasure of deleted ledgers, and those that restored metadata lacks.
         backups: Backups of the whole cluster.
     """
 

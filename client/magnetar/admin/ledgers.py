@@ -1,20 +1,20 @@
-"""Unclaimed ledgers: ledgers that exist on bookies but are missing from the metadata.
-
-They appear when the metadata is restored from an older backup.
-"""
+"""Ledgers that bookies have and the metadata lacks: deleted ones, and unclaimed ones."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
 from magnetar.admin.codec import read
+from magnetar.admin.erasure_values import Erasure, ErasureStatus
+from magnetar.admin.optional_names import optional_name
 from magnetar.admin.transport import Transport, invoke
 from magnetar.admin.values import UnclaimedLedger
+from magnetar.errors import StorageError
 from magnetar.wire import admin_pb2 as pb
 
 
 class Ledgers:
-    """Recovers or deletes unclaimed ledgers, as `client.admin.ledgers`.
+    """Erases deleted ledgers, and recovers or deletes unclaimed ones, as `client.admin.ledgers`.
 
     An unclaimed ledger exists on bookies or in the object store, but is missing from the metadata.
     This happens when the metadata is restored from a backup that is older than the ledger.
@@ -22,6 +22,36 @@ class Ledgers:
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
+
+    async def erase(self, topic: str | None = None) -> Erasure:
+        """Erase all deleted ledgers from the bookies' files and the object store, and wait for it.
+
+        This deletes no message that can still be read. The bookies read their files, and rewrite
+        those with deleted entries, which can take hours. It needs a superuser.
+
+        Args:
+            topic: A deleted topic. The result then names only the places that may have copies of
+                this topic. The deleted ledgers of all other topics are erased too.
+
+        Returns:
+            What was done, and the backups, peers and other places that may still have copies.
+
+        Raises:
+            StorageError: Deleted data may be left, for example because a bookie is away. The call
+                can be repeated.
+            ResourceNotFound: The broker has restarted, or another one has answered, so the outcome
+                is unknown. The call can be repeated.
+            ResourceInUse: The broker already runs too many erasures.
+            InvalidArgument: The topic is a partition.
+        """
+        start = pb.StartErasureRequest(deleted_topic=optional_name(topic, "topic"))
+        reply = await invoke(self._transport, "StartErasure", start, pb.ErasureReply)
+        while (status := read(ErasureStatus, reply.status)).result is None:
+            if status.failure:
+                raise StorageError(status.failure)
+            request = pb.GetErasureRequest(erasure_id=status.erasure_id)
+            reply = await invoke(self._transport, "GetErasure", request, pb.ErasureReply)
+        return status.result
 
     async def unclaimed(self) -> tuple[UnclaimedLedger, ...]:
         """List the unclaimed ledgers.

@@ -225,6 +225,8 @@ METHODS: Final[Mapping[str, Method]] = {
     "AdoptLedgers": Method(Effect.CHANGE, Lists.LONG),
     "DropLedgers": Method(Effect.CHANGE, Lists.LONG),
     "TakeOverObjects": Method(Effect.CHANGE, Lists.SHORT),
+    "StartErasure": Method(Effect.IDEMPOTENT, Lists.SHORT),
+    "GetErasure": Method(Effect.READ, Lists.SHORT),
     "StartBackup": Method(Effect.CHANGE, Lists.SHORT),
     "GetBackupStatus": Method(Effect.READ, Lists.SHORT),
     "CancelBackup": Method(Effect.CHANGE, Lists.SHORT),

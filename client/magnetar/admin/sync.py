@@ -337,6 +337,7 @@ class Ledgers(_Blocking[AsyncLedgers]):
     adopt = _blocking(AsyncLedgers.adopt)
     drop = _blocking(AsyncLedgers.drop)
     take_over = _blocking(AsyncLedgers.take_over)
+    erase = _blocking(AsyncLedgers.erase)
 
 
 class Backups(_Blocking[AsyncBackups]):

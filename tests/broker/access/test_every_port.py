@@ -47,7 +47,7 @@ DISRUPTIVE = r"""
 FOR_SUPERUSERS = rf"""{BETWEEN_BROKERS}{DISRUPTIVE}
     grpc (CreateCluster|UpdateCluster|DeleteCluster|CreateTenant|DeleteTenant|SetTenant\w+)
     grpc (RevokeToken|RestoreToken|ExportUsers|ReencryptAccessKeys)
-    grpc (AdoptLedgers|DropLedgers|TakeOverObjects|CancelBackup)
+    grpc (AdoptLedgers|DropLedgers|TakeOverObjects|StartErasure|CancelBackup)
     rest \w+ (clusters|access/revoked|users|accessKeys|connections|brokers|backups)(/.*)?
     rest \w+ tenants/{{tenant}}(/limits)?
     rest \w+ (NAMESPACE|TOPIC)/(\w+Rate|max\w+|backlogQuota|delayedDelivery)

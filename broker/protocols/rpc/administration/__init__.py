@@ -5,6 +5,7 @@
 - `tenant_calls`, `topic_calls`, `permission_calls`, `acl_calls`, `access_calls`, `cluster_calls`,
   `schema_calls`, `exchange_calls`, `unclaimed_calls`: the handlers by subject, which call
   `broker.service.administration`
+- `erasure_calls`: the handlers that erase deleted ledgers
 - `connection_calls`: the handlers for the connections of clients
 - `device_calls`: the handlers for MQTT sessions and retained messages
 - `queue_list_calls`: the lists of queues and of unroutable messages

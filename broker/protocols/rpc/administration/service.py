@@ -23,6 +23,7 @@ from broker.protocols.rpc.administration.cluster_calls import ClusterCalls
 from broker.protocols.rpc.administration.connection_calls import ConnectionCalls
 from broker.protocols.rpc.administration.definition_calls import DefinitionCalls
 from broker.protocols.rpc.administration.device_calls import DeviceCalls
+from broker.protocols.rpc.administration.erasure_calls import ErasureCalls
 from broker.protocols.rpc.administration.exchange_calls import ExchangeCalls
 from broker.protocols.rpc.administration.group_calls import GroupCalls
 from broker.protocols.rpc.administration.group_inspection_calls import GroupInspectionCalls
@@ -66,6 +67,7 @@ CALL_GROUPS = (
     OperationCalls,
     InspectionCalls,
     UnclaimedCalls,
+    ErasureCalls,
     BackupCalls,
     UserCalls,
     SchemaCalls,

@@ -9,14 +9,61 @@ import typer
 from magnetar.cli.admin.arguments import Yes, administration, confirm
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import counted, dump, plain, report_change, report_result, table, when
+from magnetar.cli.printing import (
+    counted,
+    dump,
+    line,
+    plain,
+    report_change,
+    report_result,
+    size,
+    table,
+    when,
+)
 
 app = typer.Typer(
-    help="Recover ledgers that restored metadata does not list.",
+    help="Erase deleted ledgers, and recover unclaimed ones.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
 LedgerIds = Annotated[list[int], typer.Argument(metavar="LEDGER...", min=0, help="Ledger ids.")]
+
+
+@app.command()
+@with_json_switch
+def erase(
+    topic: Annotated[
+        str | None,
+        typer.Option("--topic", help="Name only the possible copies of this deleted topic."),
+    ] = None,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Erase deleted data from disks and the object store.
+
+    Returns when no bookie's file and no offloaded object has a ledger that was deleted before, and
+    names the places that may still have copies. Fails if a bookie is away. The bookies read all
+    their files and rewrite those with deleted data, which can take hours. Needs a superuser.
+
+    \b
+    magnetar admin topics delete orders --force --yes
+    magnetar admin ledgers erase --topic orders
+    """
+    with administration(url) as admin:
+        done = admin.ledgers.erase(topic)
+    if output.structured:
+        dump(output, done)
+        return
+    line(
+        f"erased the deleted ledgers: {counted(done.bookies, 'bookie')} rewrote"
+        f" {counted(done.rewritten_files, 'file')} ({size(done.copied_bytes)} copied),"
+        f" {counted(done.deleted_objects, 'object')} deleted"
+    )
+    if done.copies:
+        line("copies may remain in:")
+        table(map(plain, done.copies), "")
+    else:
+        line("found no backup, peer or dead-letter topic that may have copies")
 
 
 @app.command()
