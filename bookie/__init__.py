@@ -30,8 +30,11 @@ Adds and reads:
 Startup:
 
 - ``identity``: checks that the disk belongs to this bookie
+- ``log_pass``: indexes a part of the log, and classifies its damage
 - ``replay``: replays the log to bring the index up to date
+- ``unread``: remembers what a start could not read, and reads it again
 - ``loss``: decides what to do if data is missing from the log
+- ``damage_report``: says what the bookie cannot serve, and why
 - ``restore_detector``: detects that the disk or the metadata was restored from a backup
 
 Background work:

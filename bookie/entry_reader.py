@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from bookie.counters import StorageCounters
 from bookie.index import Index
@@ -17,7 +18,10 @@ from bookie.record import Location
 from bookie.record_batch import copy_record
 from ledger.wire import LedgerEntry, ReadReply, ReadRequest, Status, StripeFilter
 from magnetar.errors import CorruptRecord
-from magnetar.ids import EntryId
+from magnetar.ids import EntryId, LedgerId
+
+MAX_DAMAGED_ENTRIES: Final = 1_024
+"""The most damaged entries that a bookie remembers. A scrub finds the others."""
 
 _log = logging.getLogger(__name__)
 
@@ -74,6 +78,15 @@ class EntryReader:
         Recovery then closes the ledger before that entry. An operator sets this flag, which lasts
         until the bookie restarts.
         """
+        self.damaged_entries: dict[tuple[LedgerId, EntryId], str] = {}
+        """The entries that were found to be damaged or unreadable, each with the cause."""
+        self.on_damage: Callable[[], None] = lambda: None
+
+    def note_damage(self, ledger_id: LedgerId, entry_id: EntryId, cause: str) -> None:
+        damaged = self.damaged_entries
+        if (ledger_id, entry_id) not in damaged and len(damaged) < MAX_DAMAGED_ENTRIES:
+            damaged[ledger_id, entry_id] = cause
+            self.on_damage()
 
     async def prefetch(self, ledger: Ledger, request: ReadRequest) -> None:
         """Load the part of the index that the request needs."""
@@ -102,6 +115,8 @@ class EntryReader:
                 if isinstance(error, DamagedRecord):
                     loss_accepted = request.fence and self.damage_accepted
                     status = Status.NO_ENTRY if loss_accepted else Status.DAMAGED
+                    if not entries:
+                        self.note_damage(ledger.ledger_id, request.first_entry_id, str(error))
         if entries:
             self._counters.entries_read += len(entries)
             self._counters.read_bytes += sum(len(entry.body) for entry in entries)

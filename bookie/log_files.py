@@ -23,6 +23,7 @@ from magnetar.runtime.disk import AppendFile, ByteRange, Disk, OutOfResources
 
 _LOG: Final = "log-"
 _RUN: Final = "run-"
+_PROBED_BYTES: Final = 1 << 20
 _LARGE_BYTES: Final = 16 << 10  # from this size on, a range of its own is cheaper than a copy
 
 Record = tuple[RecordHeader, bytes]
@@ -203,6 +204,17 @@ class LogFiles:
         except DamagedRecord:
             return True
         return False
+
+    async def can_read(self, file_id: FileId, start: int, end: int) -> bool:
+        """Return whether the disk reads these bytes of a file without an error."""
+        with self._reading([file_id]):
+            try:
+                for offset in range(start, end, _PROBED_BYTES):
+                    length = min(_PROBED_BYTES, end - offset)
+                    await self._existing(file_id).read_ranges([(offset, length)])
+            except StorageError:
+                return False
+        return True
 
     def close(self) -> None:
         """Close all files."""

@@ -15,7 +15,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from typing import Final, Protocol
 
@@ -41,7 +41,7 @@ from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.disk import Disk, DiskFull
 from magnetar.runtime.network import Address, Network, announced
-from metadata.bookies import BookieRegistration, BookieRepository
+from metadata.bookies import BookieDamage, BookieRegistration, BookieRepository
 from metadata.cluster import ClusterKeys, read_cluster
 from metadata.ledgers import LedgerRepository
 from metadata.polled_nodes import PolledFolders
@@ -52,6 +52,8 @@ from metadata.unclaimed_ledgers import Claim, UnclaimedLedgers
 from serverlib.loop_turns import PROCESS_TURNS
 
 _RETRY_S: Final = 0.5
+_MAX_CHECKS_BETWEEN_READS: Final = 12
+"""Damage is read again ever less often, because a bad sector can stall a disk for seconds."""
 
 _log = logging.getLogger(__name__)
 
@@ -118,8 +120,9 @@ class BookieNode:
         self._announce_due = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self._cancel_watch: Callable[[], None] = lambda: None
-        self._index_watch: asyncio.Task[None] | None = None
+        self._disk_watch: asyncio.Task[None] | None = None
         self._closing = asyncio.Lock()
+        self._damage_announced: tuple[BookieDamage, ...] = ()
         self.registered = False
         self.cluster_name: Callable[[], str] = lambda: DEFAULT_CLUSTER
         """Returns the cluster's name, for the labels of metrics."""
@@ -138,6 +141,8 @@ class BookieNode:
             cpu_s=self._cpu_s,
         )
         self.storage.states.on_node_state = self._announce_soon
+        self.storage.reader.on_damage = self._announce_soon
+        self.damage = DamageReport(self.storage, only_copy=settings.only_copy)
         self._compactor = Compactor(
             self.storage,
             self._random,
@@ -195,8 +200,8 @@ class BookieNode:
         except BaseException:
             await self._close_admin()
             raise
-        if self.settings.runs_repair:
-            self._index_watch = asyncio.create_task(self._watch_index(), name="bookie index")
+        if self.settings.runs_repair or self.settings.only_copy:
+            self._disk_watch = asyncio.create_task(self._watch_disk(), name="bookie disk")
 
     async def _serve_with_readable_index(self) -> None:
         try:
@@ -209,26 +214,44 @@ class BookieNode:
             self._assemble(self.storage.index.replacement())
             await self._serve()
 
-    async def _watch_index(self) -> None:
+    async def _watch_disk(self) -> None:
+        """Rebuild a damaged index, and notice when a read error has passed."""
+        checks = pause = 0
         try:
             while True:
                 await self._clock.sleep(self.settings.repair.check_interval_s)
-                can_start = (
-                    self._store.state is SessionState.CONNECTED and not self.storage.space.is_short
-                )
-                if self.storage.index.damaged and can_start:
-                    await self._rebuild_index()
+                storage, checks = self.storage, checks + 1
+                if self._store.state is not SessionState.CONNECTED or storage.space.is_short:
+                    continue
+                if storage.index.damaged and self.settings.runs_repair:
+                    _log.error(
+                        "the index is damaged; restarting this bookie to rebuild it from the log"
+                    )
+                    self.repair_status.damaged_files += 1
+                    await self._restart()
+                elif not (self._damage_announced or self.damage.found()):
+                    checks = pause = 0
+                elif checks > pause:
+                    checks, pause = 0, min(pause + 1, _MAX_CHECKS_BETWEEN_READS)
+                    await self._read_damage_again()
         except Exception as error:
             self._on_fatal(error)
 
-    async def _rebuild_index(self) -> None:
-        """Rebuild the index by restarting the bookie within this process, with an empty index.
+    async def _read_damage_again(self) -> None:
+        with suppress(CorruptRecord):
+            await self.damage.check_again()
+        if self.damage.found() != self._damage_announced:
+            self._announce_soon()
+        if self.storage.states.node_state.in_limbo and await self.storage.unread.can_read_one():
+            _log.warning("a read error has passed; restarting this bookie to replay that part")
+            await self._restart()
+
+    async def _restart(self) -> None:
+        """Restart the bookie within this process, with an empty index if its own is damaged.
 
         A restart is needed because only the replay at startup checks the log for lost data (R17).
         """
-        _log.error("the index is damaged; restarting this bookie to rebuild it from the log")
         assert self.server is not None
-        self.repair_status.damaged_files += 1
         listen = Address(self.settings.listen.host, self.server.address.port)
         self.settings = replace(self.settings, listen=listen, accept_loss=False)
         forced = self.storage.space.forced
@@ -269,6 +292,7 @@ class BookieNode:
         self._cookie, _ = await self._bookies.get_cookie(settings.bookie_id)
         await self._restore_detector.check_stored_ledgers()
         await self._bound_limbo()
+        await self.damage.find_gaps()
         if settings.accept_loss and (replaced is None or settings.only_copy):
             self.storage.reader.damage_accepted = True
             if not await self.storage.states.accept_loss("it was started with --accept-loss"):
@@ -320,7 +344,7 @@ class BookieNode:
         self._repair_links.push_async_callback(parts.events.finish)
         name, status = self.settings.bookie_id, self.repair_status
         disk_check = DiskCheck(
-            name, self.storage, self._compactor, parts, status, self._check_small_files
+            name, self.storage, self._compactor, parts, status, self._check_small_files, self.damage
         )
         service = RepairService(name, self.storage, disk_check, parts, status, self._ledger_folders)
         await service.follow_roster()  # a leaving bookie must not register as writable
@@ -335,9 +359,9 @@ class BookieNode:
         resources.
         """
         async with self._closing:
-            if self._index_watch is not None:
-                self._index_watch.cancel()
-                await asyncio.wait([self._index_watch])
+            if self._disk_watch is not None:
+                self._disk_watch.cancel()
+                await asyncio.wait([self._disk_watch])
             await self._close_admin()
             await self._stop_serving()
 
@@ -368,7 +392,7 @@ class BookieNode:
 
     async def _bound_limbo(self) -> None:
         """Record that the data loss affects only the ledgers that exist now, not future ones."""
-        if self.storage.states.node_state.limbo_ceiling == ALL_LEDGERS:
+        if self.storage.states.node_state.fence_ceiling == ALL_LEDGERS:
             highest: LedgerId = await self._ledgers.allocate()
             await self.storage.states.bound_limbo(highest)
 
@@ -436,6 +460,7 @@ class BookieNode:
             stalling_turn_ms=PROCESS_TURNS.stalling_turn_ms,
             lost_after_ms=round(self.settings.repair.lost_after_s * 1000),
             release=__version__,
+            damage=self.damage.found(),
         )
         if self._admin_address is not None and self.settings.advertised is not None:
             admin = Address(self.settings.advertised.host, self._admin_address.port)
@@ -443,4 +468,5 @@ class BookieNode:
         # Brokers may create ledgers as soon as they see this bookie.
         await self._restore_detector.check()
         await self._bookies.register(registration)
+        self._damage_announced = registration.damage
         self.registered = True

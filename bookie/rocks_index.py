@@ -1,4 +1,4 @@
-"""The index in RocksDB: raw bytes in one column family, without a write-ahead log.
+"""The index in RocksDB: raw bytes in one column family.
 
 Each key starts with a letter that gives its kind. The keys and their values are:
 
@@ -56,17 +56,29 @@ _UNREADABLE: Final = ".unreadable"
 _log = logging.getLogger(__name__)
 
 
+def discard_unflushed(folder: Path) -> None:
+    """Set a closed index back to its last flush. In a copy, it may be newer than the log."""
+    for write_ahead_log in folder.glob("*.log"):
+        write_ahead_log.unlink()
+
+
 class RocksIndex:
     """An `Index` that is stored in its own RocksDB folder."""
 
-    def __init__(self, folder: Path, memory_budget_bytes: int = 0) -> None:
+    def __init__(
+        self, folder: Path, memory_budget_bytes: int = 0, *, only_copy: bool = False
+    ) -> None:
         """Open the index.
+
+        The index of an `only_copy` has a write-ahead log that is never synced. After a crash, it
+        then still knows which entries a bad sector hides, as no other bookie does.
 
         A damaged index is moved aside, to be rebuilt from the log. Other errors raise StorageError,
         for example if another process uses the index or file descriptors have run out.
         """
         self._unreadable = folder.with_name(folder.name + _UNREADABLE)
         self._folder = folder
+        self._only_copy = only_copy
         self._shares = MemoryShares.of(memory_budget_bytes)
         self._incomplete_until: LogPosition | None = None
         try:
@@ -88,7 +100,7 @@ class RocksIndex:
         self.damaged = False
         self._deleted_ranges = 0
         self._options = WriteOptions()
-        self._options.disable_wal = True  # type: ignore[method-assign, assignment]
+        self._options.disable_wal = not only_copy  # type: ignore[method-assign, assignment]
 
     def _open(self, folder: Path) -> RocksFolder:
         """Open the database, and read the first keys of each kind to detect damage early."""
@@ -123,7 +135,7 @@ class RocksIndex:
         with contextlib.suppress(StorageError):
             self._files.close()
         self._unreadable.touch()
-        return RocksIndex(self._folder, self._shares.budget_bytes)
+        return RocksIndex(self._folder, self._shares.budget_bytes, only_copy=self._only_copy)
 
     def reopen(self, reached: LogPosition | None) -> None:
         self._incomplete_until = reached

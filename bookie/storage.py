@@ -39,14 +39,16 @@ from bookie.ledger_table import Ledger, LedgerTable
 from bookie.limits import BookieLimits
 from bookie.log import Log, files_record
 from bookie.log_files import LogFiles, file_name
+from bookie.log_pass import ReplayOutcome
 from bookie.log_record import PENDING
 from bookie.loss import handle_loss
 from bookie.memory import LEDGER_BYTES, RECORD_BYTES, MemoryShares, ReadMemory, ReadPool
 from bookie.pending import PendingRecords
 from bookie.record import LOG_START, FileId, Location, LogPosition, RecordKind
-from bookie.replay import Replay, ReplayOutcome
+from bookie.replay import Replay
 from bookie.space import SpaceGuard
 from bookie.states import StoredStates
+from bookie.unread import UnreadParts
 from ledger.add_frames import AddRecords
 from ledger.wire import (
     AddRequest,
@@ -131,6 +133,7 @@ class BookieStorage:
             limits=self._limits,
             counters=self.counters,
         )
+        self.unread = UnreadParts(self.files)
         self.outcome = ReplayOutcome()
 
     # starting and stopping
@@ -145,12 +148,17 @@ class BookieStorage:
         """
         await self.files.open_present()
         self.files.reserve(reported_mark.file_id)
-        outcome = await Replay(self.files, self.index, reported_mark).run()
-        self.outcome = outcome
+        self.unread.load()
+        replay = Replay(self.files, self.index, reported_mark, self.unread.contains)
+        outcome = self.outcome = await replay.run(only_copy=only_copy)
+        for (ledger_id, entry_id), cause in outcome.corrupt_entries.items():
+            self.reader.note_damage(ledger_id, entry_id, cause)
         node_state = outcome.node_state
         for record in outcome.carried:
             if record.kind == RecordKind.NODE_STATE:
                 node_state = node_state.merged(NodeState.decode(record.body))
+        node_state = await self.unread.read_again(self.index, outcome, node_state)
+        self.unread.add(outcome, node_state)
         carried = list(outcome.carried)
         if outcome.limbo:
             node_state, loss_record = handle_loss(outcome, node_state, only_copy=only_copy)
@@ -168,6 +176,7 @@ class BookieStorage:
         )
         await log.begin(carried)
         await self._cut_tail(outcome)
+        await self.unread.save()
         await log.unpin()
         await self.files.usage.drop_files(kept=self.files)
         self.indexer.put([*carried, files_record(self.files)], log.durable)
@@ -206,9 +215,9 @@ class BookieStorage:
 
         The tail's intact records must already be durable in the new log file.
         """
-        mark_file, offset = outcome.mark
-        if mark_file in self.files and self.files[mark_file].size_bytes > offset:
-            await self.files[mark_file].truncate_and_sync(offset)
+        for file_id, offset in outcome.cuts:
+            if file_id in self.files and self.files[file_id].size_bytes > offset:
+                await self.files[file_id].truncate_and_sync(offset)
         for file_id in outcome.leftovers:
             await self.files.unlink(file_id)
 
@@ -346,11 +355,12 @@ class BookieStorage:
     async def indexed_in(self, file_id: FileId) -> AsyncIterator[tuple[LedgerId, range, Location]]:
         """Yield the file's records and their entry ids according to the index, even if damaged."""
         async for ledger_id in self.files.usage.in_file(file_id):
-            async for entry_ids, location in self._indexed_records(ledger_id):
+            async for entry_ids, location in self.indexed_records(ledger_id):
                 if location.file_id == file_id:
                     yield ledger_id, entry_ids, location
 
-    async def _indexed_records(self, ledger_id: LedgerId) -> AsyncIterator[tuple[range, Location]]:
+    async def indexed_records(self, ledger_id: LedgerId) -> AsyncIterator[tuple[range, Location]]:
+        """Yield the ledger's records and their entry ids according to the index."""
         first, last = 0, self.index.last_entry(ledger_id)
         entry_ids, current = range(0), None
         while first <= last:

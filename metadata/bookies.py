@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import Any
+from dataclasses import asdict, dataclass, field
+from typing import Any, Final
 
 from magnetar.errors import AlreadyExists, InvalidFrame, NotFound
-from magnetar.ids import BookieId
+from magnetar.ids import NO_ENTRY_ID, BookieId, EntryId, LedgerId
 from magnetar.runtime.network import Address
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
@@ -17,6 +17,18 @@ from metadata.levels import FIRST_LEVEL, LEVEL
 from metadata.records import RecordReader, encode_record
 from metadata.registration import Registrations
 from metadata.store import Cancel, MetadataStore, child_names
+
+ANY_LEDGER: Final = LedgerId(-1)
+
+
+@dataclass(frozen=True, slots=True)
+class BookieDamage:
+    """Entries that a bookie cannot serve. With `ANY_LEDGER`, it is unknown which ones."""
+
+    cause: str
+    ledger_id: LedgerId = ANY_LEDGER
+    first_entry: EntryId = NO_ENTRY_ID
+    last_entry: EntryId = NO_ENTRY_ID
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +62,7 @@ class BookieRegistration:
     """How long it waits before it copies the entries of a bookie that is down, or 0 if unknown."""
     release: str = ""
     """The bookie's version. It is empty for a bookie that is too old."""
+    damage: tuple[BookieDamage, ...] = ()
 
 
 def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
@@ -68,6 +81,7 @@ def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
             **({"release": registration.release} if registration.release else {}),
             **_read_only_fields(registration),
             **({"limbo": True} if registration.limbo else {}),
+            **({"damage": [*map(asdict, registration.damage)]} if registration.damage else {}),
             **({"free_bytes": registration.free_bytes} if registration.free_bytes else {}),
             **({"total_bytes": registration.total_bytes} if registration.total_bytes else {}),
             **({"stalling_turn_ms": turn_ms} if turn_ms else {}),
@@ -95,6 +109,7 @@ def decode_bookie(value: bytes) -> BookieRegistration:
         read_only_because=reader.text("read_only_because", ""),
         takes_state=reader.flag("takes_state"),
         limbo=reader.flag("limbo"),
+        damage=tuple(map(_decode_damage, reader.items("damage"))),
         free_bytes=reader.number("free_bytes", 0),
         total_bytes=reader.number("total_bytes", 0),
         stalling_turn_ms=reader.number("stalling_turn_ms", 0),
@@ -102,6 +117,12 @@ def decode_bookie(value: bytes) -> BookieRegistration:
         release=reader.text("release", ""),
         unknown_fields=reader.rest(),
     )
+
+
+def _decode_damage(fields: Any) -> BookieDamage:
+    reader = RecordReader.nested("damage of a bookie", fields)
+    first, last = EntryId(reader.number("first_entry")), EntryId(reader.number("last_entry"))
+    return BookieDamage(reader.text("cause"), LedgerId(reader.number("ledger_id")), first, last)
 
 
 def _read_only_fields(registration: BookieRegistration) -> dict[str, str | bool]:

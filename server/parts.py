@@ -25,6 +25,7 @@ from typing import Final
 
 from bookie.metrics import BookieMetrics
 from bookie.node import BookieNode
+from bookie.rocks_index import discard_unflushed
 from broker.node import BrokerNode
 from broker.settings import BrokerSettings
 from magnetar.ids import BrokerId
@@ -218,6 +219,7 @@ def _other_protocols(node: BrokerNode) -> str:
 
 async def _note_restore(data: Path, store: MetadataStore, clock: Clock) -> None:
     if is_copy(data):
+        discard_unflushed(data / "bookie/index")
         await Restorations(store).note_whole(clock.wall_ms())
         _log.warning("%s was restored or copied, so its topics continue at higher offsets", data)
     renew_identity(data)

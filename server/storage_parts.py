@@ -145,7 +145,7 @@ async def _running_bookie(
         )
         limits = replace(own.limits, memory_budget_bytes=budget_bytes, explicit_keys=explicit_keys)
         own = replace(own, limits=limits)
-        index = RocksIndex(data_folder(data / "index"), memory_budget_bytes=budget_bytes)
+        index = RocksIndex(data_folder(data / "index"), budget_bytes, only_copy=settings.only_copy)
         node = BookieNode(
             settings=own,
             store=store,

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from bookie.compaction import Compactor
+from bookie.damage_report import DamageReport
 from bookie.log_files import file_name
 from bookie.record import FileId
 from bookie.repair.status import RepairStatus
@@ -40,6 +41,7 @@ class DiskCheck:
         parts: RepairParts,
         status: RepairStatus,
         small_files: Callable[[], Awaitable[None]],
+        damage: DamageReport,
     ) -> None:
         """Create the check.
 
@@ -51,6 +53,18 @@ class DiskCheck:
         self._parts = parts
         self._status = status
         self.small_files = small_files
+        self._damage = damage
+        self._tried: set[FileId] = set()
+
+    async def replace_reported(self) -> None:
+        """Replace the files in which the start or a read has found damage, without a scrub."""
+        if self._storage.states.node_state.in_limbo:
+            return  # such a file stays until the bookie has its entries again
+        damaged = self._damage.files()
+        self._tried &= damaged
+        for file_id in sorted(damaged - self._tried):
+            await self.log_file(file_id, Throttle(self._parts.clock, self._parts.limits.rate_bytes))
+            self._tried.add(file_id)
 
     async def index(self, throttle: Throttle) -> None:
         """Verify the whole index. A damaged index is flagged, so that the node rebuilds it."""

@@ -44,6 +44,7 @@ class RepairService:
             "roster": self.follow_roster,
             "audit": Auditor(bookie_id, parts, status, storage.background, folders).run_once,
             "limbo": LimboRepair(bookie_id, storage.states, parts, storage.background).run_once,
+            "damage": disk_check.replace_reported,
             "catch-up": rejoining.catch_up,
             "report": rejoining.report_unclaimed,
             "scrub": Scrubber(bookie_id, storage, disk_check, parts, status).run_once,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -59,15 +60,23 @@ async def scan_folder(data: Path) -> ScanReport:
     """
     places = (data / "log", data / "bookie/log", data)
     try:
-        if (folder := next((one for one in places if any(one.glob("log-*"))), None)) is None:
+        if (folder := next(filter(_has_log, places), None)) is None:
             raise InvalidArgument(f"{data} has no log files; give the --data folder of a bookie")
         with closing(FileDisk(folder)) as disk, closing(LogFiles(disk)) as files:
             await files.open_present()
             return _Scan(files).run()
     except OSError as error:
         raise InvalidArgument(
-            f"cannot open {error.filename}: {error.strerror}; run this as the bookie's user"
+            f"cannot open {error.filename}: {error.strerror}; run this as the bookie's user, and"
+            " check the disk"
         ) from error
+
+
+def _has_log(folder: Path) -> bool:
+    try:
+        return any(name.startswith("log-") for name in os.listdir(folder))
+    except FileNotFoundError, NotADirectoryError:
+        return False
 
 
 class _Scan:
@@ -76,6 +85,7 @@ class _Scan:
         self._ledgers: dict[LedgerId, ScannedLedger] = {}
         self._problems: dict[LogPosition, str] = {}
         self._zeroed_ends: set[LogPosition] = set()
+        self._unread: set[LogPosition] = set()
         self._listed = files.ids()
         self._synced: dict[FileId, int] = {}
 
@@ -97,6 +107,7 @@ class _Scan:
         mark = max(self._synced.items(), default=LOG_START)
         for place, problem in sorted(self._problems.items()):
             finished = place.file_id in self._listed if is_run(place.file_id) else place < mark
+            finished |= place in self._unread  # a read error is never an unfinished write (R29)
             if finished or place not in self._zeroed_ends:
                 flaws = report.damaged if finished else report.torn
                 flaws.append(Flaw(file_name(place.file_id), place.offset, problem))
@@ -105,8 +116,14 @@ class _Scan:
     def _damage(self, damage: Damage) -> None:
         start = damage.start
         self._problems[start] = f"{damage.end - start.offset} bytes cannot be identified"
+        self._note_read_error(start, damage)
         if is_zeroed_end(self._files[start.file_id], damage):
             self._zeroed_ends.add(start)
+
+    def _note_read_error(self, place: LogPosition, damage: Damage) -> None:
+        if damage.unreadable:
+            self._problems[place] += f", because the disk fails: {damage.unreadable[0].cause}"
+            self._unread.add(place)
 
     def _commit(self, commit: FoundCommit) -> None:
         if not is_run(commit.file_id):
@@ -123,7 +140,9 @@ class _Scan:
                 what = f"entry {header.entry_id} of ledger {header.ledger_id}"
                 if header.more_entries:
                     what = f"the group of {len(header.entry_ids)} entries from {what}"
-            self._problems[LogPosition(commit.file_id, record.offset)] = f"{what} is damaged"
+            damage = commit.damage_in(record.offset, record.end)
+            self._problems[damage.start] = f"{what} is damaged"
+            self._note_read_error(damage.start, damage)
 
     def _record(self, record: FoundRecord) -> None:
         header = record.header

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 
 from bookie.limits import BookieLimits
+from bookie.record import LOG_START, LogPosition
 from bookie.storage import BookieStorage
 from ledger.add_frames import AddList, decode_add_records, encode_add_records
 from ledger.wire import AddRequest, ReadLacReply, ReadLacRequest, ReadReply, ReadRequest, Status
@@ -71,6 +72,8 @@ class Harness:
         kept_batches: int | None = None,
         chance: random.Random | None = None,
         damage: Callable[[MemoryDisk], None] = lambda _: None,
+        reported_mark: LogPosition = LOG_START,
+        only_copy: bool = False,
     ) -> None:
         """Cut the power and restart. By default the index keeps all its unflushed batches."""
         self.storage.kill()
@@ -80,7 +83,7 @@ class Harness:
         kept = self.index.unflushed_batches if kept_batches is None else kept_batches
         self.index = MemoryIndex() if kept < 0 else self.index.crash(kept)
         self.storage = self._new()
-        await self.storage.start()
+        await self.storage.start(reported_mark, only_copy=only_copy)
 
     def add_nowait(self, add: AddRequest) -> asyncio.Future[Status]:
         future: asyncio.Future[Status] = asyncio.get_running_loop().create_future()

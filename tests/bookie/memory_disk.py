@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections.abc import Sequence
 
+from bookie.scan import PAGE_BYTES
 from magnetar.errors import CorruptRecord, DiskFailure
 from magnetar.runtime.disk import AppendFile, ByteRange, DiskFull, OnAppended, OutOfResources
 from magnetar.runtime.network import Buffer
@@ -63,6 +64,13 @@ class MemoryFile(AppendFile):
             raise OutOfResources("too many open files")
         if self._disk.unreadable:
             raise CorruptRecord("the device does not respond")
+        end = min(offset + length, len(self.content))
+        for name, at in self._disk.bad_sectors:
+            if (
+                name == self._name
+                and offset // PAGE_BYTES <= at // PAGE_BYTES <= (end - 1) // PAGE_BYTES
+            ):
+                raise CorruptRecord("Input/output error")
         return bytes(self.content[offset : offset + length])
 
     async def read_ranges(
@@ -98,6 +106,8 @@ class MemoryDisk:
         """If this is a list, each ordinary read adds an event to it and waits for that."""
         self.failing = False
         self.unreadable = False
+        self.bad_sectors: list[tuple[str, int]] = []
+        """The files and offsets whose pages cannot be read. A restart keeps them."""
         self.short = False
         self.syncs = 0
         self.journal: list[str] = []
@@ -105,6 +115,7 @@ class MemoryDisk:
     def crash(self, chance: random.Random | None = None) -> MemoryDisk:
         """Return the disk after a power cut, which drops, keeps or tears each write in flight."""
         survivor = MemoryDisk(self.capacity_bytes)
+        survivor.bad_sectors = self.bad_sectors
         for name, file in self.files.items():
             copy = survivor.files[name] = MemoryFile(survivor, name)
             torn = self._torn(len(file.content), file.under_way, chance)

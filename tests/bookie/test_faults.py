@@ -11,8 +11,9 @@ import pytest
 from bookie.catch_up import catch_up
 from bookie.ledger_state import ALL_LEDGERS, NO_LEDGERS
 from bookie.log_files import file_name
+from bookie.log_pass import ReplayOutcome
 from bookie.record import FILE_HEADER_BYTES, RECORD_HEADER_BYTES
-from bookie.replay import Replay, ReplayOutcome
+from bookie.replay import Replay
 from ledger.wire import Status
 from magnetar.errors import StorageError
 from magnetar.ids import EntryId, LedgerId
@@ -137,7 +138,7 @@ async def test_I24_a_damaged_body_found_by_a_rebuild_is_that_entry_and_no_limbo(
         await it.fill(10)
         await marked(it)
         await it.crash(kept_batches=-1, damage=lambda disk: disk.rot(*entry_offset(disk, 4)))
-        assert it.storage.outcome.corrupt_entries == [(LEDGER, 4)]
+        assert [*it.storage.outcome.corrupt_entries] == [(LEDGER, 4)]
         assert it.storage.states.node_state.limbo_epoch == 0
         assert (await it.read(4)).status is Status.DAMAGED
         assert (await it.read(10)).status is Status.NO_ENTRY

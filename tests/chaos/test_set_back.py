@@ -86,9 +86,9 @@ async def test_bookies_killed_together_are_whole(cluster: ProcessCluster) -> Non
         assert "limbo" not in (cluster.directory / f"{name}.log").read_text()
 
 
-@pytest.mark.parametrize("parts", [("bookie", "metadata"), ("metadata", "bookie")])
+@pytest.mark.parametrize("first", ["bookie", "metadata", "bookie/log"])
 async def test_a_standalone_folder_copied_while_it_was_in_use_opens(
-    tmp_path: Path, parts: tuple[str, str]
+    tmp_path: Path, first: str
 ) -> None:
     """Copying takes its time, so the part copied first is older than the other."""
     original, copy = Standalone(tmp_path / "data"), Standalone(tmp_path / "copy")
@@ -96,10 +96,11 @@ async def test_a_standalone_folder_copied_while_it_was_in_use_opens(
     try:
         sent = await publish(original.url, "t", range(100))
         time.sleep(REPORT_WAIT_S)
-        shutil.copytree(original.data / parts[0], copy.data / parts[0])
+        shutil.copytree(original.data / first, copy.data / first)
         await publish(original.url, "t", range(100, 200))
         time.sleep(REPORT_WAIT_S)
-        shutil.copytree(original.data / parts[1], copy.data / parts[1])
+        rest = shutil.ignore_patterns(Path(first).name)
+        shutil.copytree(original.data, copy.data, ignore=rest, dirs_exist_ok=True)
     finally:
         original.kill()
 

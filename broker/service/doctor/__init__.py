@@ -5,6 +5,7 @@ statistics.
 
 - `findings`: the kinds of findings, and their order
 - `server_rules`: brokers, bookies, ledgers and peer clusters
+- `disk_rules`: what a bookie has lost or cannot read
 - `backup_rules`: backups that fail, or that hold up deletions
 - `refusal_rules`: clients that keep being refused
 - `permission_rules`: permissions that do not apply to whom they name

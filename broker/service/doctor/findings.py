@@ -39,6 +39,7 @@ class Code(StrEnum):
     BOOKIE_DOWN = auto()
     BOOKIE_READ_ONLY = auto()
     BOOKIES_UNREACHABLE = auto()
+    BOOKIE_DAMAGED = auto()
     BOOKIE_LOST_DATA = auto()
     TOO_FEW_BOOKIES = auto()
     LEDGERS_UNREADABLE = auto()

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from broker.service.doctor.disk_rules import FEWER_COPIES, of_disk
 from broker.service.doctor.findings import (
     CRITICAL,
     LAGGING_S,
@@ -29,7 +30,7 @@ from broker.topic.replication.cursor_changes import LOCAL_DEAD_LETTERS
 from broker.topic.replication.sender import full_link
 from ledger.repair.roster import Roster
 from magnetar.admin.inspection_values import Finding
-from magnetar.ids import BookieId
+from magnetar.ids import BookieId, LedgerId
 from magnetar.quantity import duration
 from magnetar.wire.releases import UPGRADE_BROKERS
 from metadata.bookie_marks import BookieMark
@@ -39,7 +40,6 @@ from metadata.levels import MINIMUM, MINIMUM_RELEASE
 from metadata.minimum_level import below_minimum
 from metadata.replication_lag import PeerLag
 
-_FEWER_COPIES: Final = "its messages have one copy fewer"
 _OFFLOADING: Final = "; if its disk is full, offloading old messages to an object store frees it"
 _LIST_BOOKIES: Final = magnetar("admin bookies list")
 _LIST_BROKERS: Final = magnetar("admin brokers list")
@@ -71,6 +71,8 @@ class Servers:
     """What the bookies last reported, including the addresses of those that are down."""
     down_for_s: Mapping[BookieId, float] = field(default_factory=dict)
     """How long each bookie has been down, where that is known."""
+    damaged_topics: Mapping[LedgerId, str] = field(default_factory=dict)
+    """The topics of the ledgers that bookies report as damaged, if the caller may see them."""
 
 
 def of_servers(servers: Servers) -> Iterator[Finding]:
@@ -108,6 +110,9 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
     yield from _of_kafka_listeners(servers.brokers)
     for bookie in servers.bookies:
         yield from _of_bookie(bookie, roster, servers.marks.get(bookie))
+    is_only_bookie = len(servers.bookies) == 1
+    for running in roster.running.values():
+        yield from of_disk(running, servers.damaged_topics, is_only_bookie=is_only_bookie)
 
 
 def _of_releases(
@@ -292,7 +297,7 @@ def _of_bookie(bookie: BookieId, roster: Roster, mark: BookieMark | None) -> Ite
             WARNING,
             Code.BOOKIE_DOWN,
             f"bookie {bookie} is down",
-            f"{_FEWER_COPIES} until they are copied to another bookie",
+            f"{FEWER_COPIES} until they are copied to another bookie",
             f"start it{where}, or, if it is gone permanently, run `{retire}`",
             _LIST_BOOKIES,
         )
@@ -308,15 +313,6 @@ def _of_bookie(bookie: BookieId, roster: Roster, mark: BookieMark | None) -> Ite
         )
     if running is not None:
         yield from of_event_loop(f"bookie {bookie}", running.stalling_turn_ms)
-    if running is not None and running.limbo:
-        yield Finding(
-            WARNING,
-            Code.BOOKIE_LOST_DATA,
-            f"bookie {bookie} has lost data (limbo)",
-            _FEWER_COPIES,
-            "keep the other bookies running while it refills itself; its log says what is left",
-            magnetar("fsck --repair"),
-        )
 
 
 def of_event_loop(server: str, stalling_turn_ms: int) -> Iterator[Finding]:

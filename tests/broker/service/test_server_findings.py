@@ -1,11 +1,13 @@
 """Doctor's advice about servers holds under systemd, Compose and Kubernetes."""
 
+import pytest
+
 from broker.service.doctor.findings import Code
 from broker.service.doctor.server_rules import Servers, metadata_unavailable, of_brokers, of_servers
 from broker.service.monitoring.departures import Departure
 from ledger.repair.roster import Roster
 from magnetar.runtime.network import Address
-from metadata.bookies import BookieRegistration
+from metadata.bookies import BookieDamage, BookieRegistration, decode_bookie, encode_bookie
 from metadata.brokers import BrokerRegistration
 from metadata.levels import MINIMUM
 
@@ -59,4 +61,22 @@ def test_each_server_below_the_minimum_level_is_critical():
     assert [(one.severity, one.code, one.problem.partition(":")[0]) for one in findings] == [
         ("critical", Code.SERVER_TOO_OLD, "broker old is older than release 0.7"),
         ("critical", Code.SERVER_TOO_OLD, "bookie old is older than release 0.7"),
+    ]
+
+
+@pytest.mark.parametrize(("bookies", "severity"), [(["b1"], "critical"), (["b1", "b2"], "warning")])
+def test_the_damage_that_a_bookie_reports_is_named_with_its_topic_and_cause(bookies, severity):
+    damage = (BookieDamage("log-1 cannot be read"), BookieDamage("an I/O error", 7, 40, 44))
+    registration = BookieRegistration("b1", Address("127.0.0.1", 1), None, damage=damage)
+    roster = Roster({"b1": decode_bookie(encode_bookie(registration, 1))})
+    topics = {7: "persistent://shop/eu/orders"}
+
+    findings = of_servers(Servers([], bookies, roster, None, 0, damaged_topics=topics))
+
+    assert [(one.severity, one.problem) for one in findings if one.code == "bookie_damaged"] == [
+        ("warning", "bookie b1 may have lost entries: log-1 cannot be read"),
+        (
+            severity,
+            "bookie b1 cannot serve entries 40 to 44 in ledger 7 of shop/eu/orders: an I/O error",
+        ),
     ]

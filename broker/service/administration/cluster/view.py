@@ -10,7 +10,8 @@ from dataclasses import replace
 from itertools import chain
 from typing import Final, NamedTuple
 
-from broker.access.context import acting_as
+from broker.access.context import acting_as, require_principal
+from broker.access.rules import STATS, Resource
 from broker.api.requests import SYSTEM
 from broker.service.administration.cluster.events import stored_events
 from broker.service.administration.operation import reads
@@ -28,7 +29,7 @@ from magnetar.admin.values import BookieInfo
 from magnetar.errors import LedgerNotFound, MetadataError, NotFound
 from magnetar.ids import BookieId, LedgerId
 from metadata.bookie_marks import marks_of
-from metadata.bookies import BookieRepository
+from metadata.bookies import ANY_LEDGER, BookieRepository
 from metadata.ledgers import LedgerMetadata, LedgerRepository
 from metadata.original import OriginalRepository
 from metadata.partitioned_topics import (
@@ -37,6 +38,7 @@ from metadata.partitioned_topics import (
     PartitionedTopicRepository,
 )
 from metadata.store import MetadataStore, SessionState
+from metadata.topics import all_topics
 from metadata.unclaimed_ledgers import Claim, UnclaimedLedgers
 from tenants.members import bookie_info
 
@@ -214,6 +216,25 @@ class ClusterView:
             marks=await marks_of(self._store, bookies),
             down_for_s=await self._down_for_s({*bookies} - running.keys()),
         )
+
+    @reads("cluster.get")
+    async def damaged_topics(self, servers: Servers) -> dict[LedgerId, str]:
+        """Search briefly for the topics of damaged ledgers, among those that the caller may see."""
+        bookies = servers.roster.running.values()
+        ledger_ids = {one.ledger_id for bookie in bookies for one in bookie.damage} - {ANY_LEDGER}
+        topics: dict[LedgerId, str] = {}
+        if not ledger_ids:
+            return topics
+        with suppress(MetadataError, TimeoutError):
+            async with asyncio.timeout(BRIEF_TIMEOUT_S):
+                async for record in all_topics(self._store, damaged={}):
+                    if (own := ledger_ids.intersection(record.every_ledger)) and (
+                        await self._broker.access.allows(
+                            require_principal(), STATS, Resource.named(topic=record.name)
+                        )
+                    ):
+                        topics |= dict.fromkeys(own, record.name)
+        return topics
 
     async def _down_for_s(self, down: set[BookieId]) -> dict[BookieId, float]:
         events = await stored_events(self._store) if down else []

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from broker.access.context import require_principal
@@ -118,6 +119,7 @@ class Diagnosis:
             self._outdated_configs(topic, is_thorough),
             self._at_limits(topic, base),
         )
+        servers = replace(servers, damaged_topics=await self._cluster.damaged_topics(servers))
         found = [*self._of_servers(servers, silent), *of_named, *gaps, *outdated, *limited]
         of_features = [finding for report in reports for finding in report.findings]
         found += of_features
