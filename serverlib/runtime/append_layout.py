@@ -4,8 +4,11 @@
                       '---------- one write ----------'
 
 The *tail* is the used part of the last sector, which is written again unchanged. The zeros fill the
-write's last sector. A write that makes the file longer must also sync the file's size (R30), so
-after small appends it adds more zeros, into which the next appends fit.
+write's last sector. A write that makes the file longer must also sync the file's size, so after
+small appends it adds more zeros, into which the next appends fit.
+
+A write with `O_DSYNC` needs only one system call. But some kernels sync before they store a new
+size, and some file systems ignore the flag. Such writes are followed by a sync instead (R30).
 """
 
 from __future__ import annotations
@@ -31,19 +34,22 @@ class SectorWrite(NamedTuple):
     """The offset after the appended bytes."""
     stop: int
     """The offset after the zeros."""
-    lengthens: bool
-    """Whether the file becomes longer. Only a sync after the write makes its size durable."""
+    needs_sync: bool
+    """Whether a sync must follow, because `O_DSYNC` would not make the write durable."""
 
 
 class AppendLayout:
     """The end of a file that is being appended to."""
 
-    def __init__(self, sector_bytes: int, size_bytes: int, tail: bytes) -> None:
+    def __init__(
+        self, sector_bytes: int, size_bytes: int, tail: bytes, *, obeys_dsync: bool = True
+    ) -> None:
         assert len(tail) == size_bytes % sector_bytes, "the tail is the used part of a sector"
         self.sector_bytes = sector_bytes
         self.size_bytes = size_bytes
         """The file's length without the zeros."""
         self._tail = tail
+        self._obeys_dsync = obeys_dsync
         self._zeroed_until = size_bytes
         self._small_bytes = 0
         """The bytes appended since the last large append. No write has more zeros than this."""
@@ -58,7 +64,7 @@ class AppendLayout:
             stop += min(self._small_bytes, MAX_ZEROED_BYTES) // sector_bytes * sector_bytes
         offset = self.size_bytes - len(self._tail)
         written = [self._tail, *parts, _ZEROS[: stop - end]]
-        return SectorWrite(offset, written, end, stop, lengthens)
+        return SectorWrite(offset, written, end, stop, lengthens or not self._obeys_dsync)
 
     def written(self, write: SectorWrite) -> None:
         """Move the end past a write that is durable."""

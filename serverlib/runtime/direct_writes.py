@@ -1,9 +1,5 @@
 """Writes whole sectors to a file, durably and past the page cache (R30).
 
-A write with `O_DSYNC` needs only one system call, but is trusted only within the file's size and on
-a block device. Some kernels sync before they store a new size, and FUSE may only pass the flag on.
-Every other write is followed by a sync.
-
 All calls block, and raise OSError. Where the file system or the operating system has no direct
 writes, the same writes go through the page cache.
 """
@@ -50,8 +46,11 @@ def sector_bytes_of(device: int) -> int:
     return _USUAL_SECTOR_BYTES
 
 
-def obeys_synchronous_writes(device: int) -> bool:
-    """Return whether Linux itself runs the file system, on a block device."""
+def obeys_dsync(device: int) -> bool:
+    """Return whether Linux itself runs the file system, on a block device.
+
+    FUSE may only pass `O_DSYNC` on, and on macOS that flag leaves the data in the drive's cache.
+    """
     number = f"{os.major(device)}:{os.minor(device)}"
     try:
         mounts = _MOUNTS.read_text(errors="replace").splitlines()
@@ -64,15 +63,13 @@ def obeys_synchronous_writes(device: int) -> bool:
 class DirectWriter:
     """Writes to one file. Writers may share one buffer."""
 
-    def __init__(self, path: Path, buffer: memoryview, device: int) -> None:
+    def __init__(self, path: Path, buffer: memoryview) -> None:
         self._buffer = buffer
         self._plain = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
-        self._synchronous = self._plain
         try:
-            if obeys_synchronous_writes(device):
-                self._synchronous = os.open(path, os.O_WRONLY | os.O_DSYNC | os.O_CLOEXEC)
+            self._synchronous = os.open(path, os.O_WRONLY | os.O_DSYNC | os.O_CLOEXEC)
         except OSError:
-            self.close()
+            os.close(self._plain)
             raise
         self._is_direct = False
         with suppress(OSError):  # the file system has no direct writes
@@ -80,7 +77,7 @@ class DirectWriter:
 
     def write(self, write: SectorWrite) -> None:
         """Copy the parts to aligned memory, and write them. `complete` must follow."""
-        descriptor = self._plain if write.lengthens else self._synchronous
+        descriptor = self._plain if write.needs_sync else self._synchronous
         buffer, offset, used = self._buffer, write.offset, 0
         for part in write.parts:
             while (end := used + len(part)) > BUFFER_BYTES:
@@ -94,12 +91,12 @@ class DirectWriter:
 
     def complete(self, write: SectorWrite) -> None:
         """Make the write durable. Unlike the write itself, this must not be tried again."""
-        if write.lengthens or self._synchronous == self._plain:
+        if write.needs_sync:
             sync_data(self._plain)
 
     def close(self) -> None:
-        for descriptor in {self._plain, self._synchronous}:
-            os.close(descriptor)
+        os.close(self._plain)
+        os.close(self._synchronous)
         self._plain = self._synchronous = -1
 
     def _write_fully(self, descriptor: int, data: memoryview, offset: int) -> None:
@@ -115,7 +112,7 @@ class DirectWriter:
                 data, offset = data[count:], offset + count
 
     def _set_direct(self, is_direct: bool) -> None:
-        for descriptor in {self._plain, self._synchronous}:
+        for descriptor in (self._plain, self._synchronous):
             flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & ~_DIRECT
             fcntl.fcntl(descriptor, fcntl.F_SETFL, flags | _DIRECT if is_direct else flags)
         self._is_direct = is_direct

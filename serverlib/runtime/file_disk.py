@@ -27,7 +27,12 @@ from magnetar.runtime.disk import AppendFile, ByteRange, DiskFull, OnAppended, O
 from magnetar.runtime.file_sync import make_folder, sync_file, sync_folder
 from magnetar.runtime.network import Buffer
 from serverlib.runtime.append_layout import AppendLayout
-from serverlib.runtime.direct_writes import DirectWriter, aligned_buffer, sector_bytes_of
+from serverlib.runtime.direct_writes import (
+    DirectWriter,
+    aligned_buffer,
+    obeys_dsync,
+    sector_bytes_of,
+)
 from serverlib.runtime.file_reads import FileReads, read_fully
 from serverlib.runtime.folder_changes import SYSTEM_CALLS, create_file, remove_file, replace_file
 
@@ -303,8 +308,8 @@ class FileAppendFile(AppendFile):
             sector_bytes = sector_bytes_of(device)
             tail_bytes = size_bytes % sector_bytes
             tail = read_fully(self._descriptor, size_bytes - tail_bytes, tail_bytes)
-            layout = AppendLayout(sector_bytes, size_bytes, tail)
-            self._appending = DirectWriter(self._path, self._buffer, device), layout
+            layout = AppendLayout(sector_bytes, size_bytes, tail, obeys_dsync=obeys_dsync(device))
+            self._appending = DirectWriter(self._path, self._buffer), layout
         except OSError as error:
             raise self._failure("open", error) from error
         return self._appending

@@ -70,6 +70,9 @@ FEW_BOOKIES_SHARE = 0.06
 SLOW_MERGES_EVERY = 7
 FIRST_SEED_WITH_KEYS = 10**9
 """Lower seeds have no schedule keys, so that they keep finding what they once found."""
+FIRST_SEED_WITH_READ_ERRORS = 2 * 10**9
+"""Lower seeds have no read errors, for the same reason."""
+READ_ERROR_SHARE = 0.2
 REPLACING = ("slow_beside_dead", "replace_and_takeover", "lost_ensemble_write")
 """Faults that need a spare bookie to replace a failed one."""
 COPIES_MATTER = ("slow_beside_dead", "rot_and_restart")
@@ -128,6 +131,8 @@ class Config:
     subscription_shared: bool = False
     acknowledge_share: float = 0.8
     log_file_bytes: int = 1 << 20
+    obeys_dsync: bool = True
+    """Whether the bookies' file system makes a write with `O_DSYNC` durable (R30)."""
     bookie_cache_bytes: int = 1 << 20
     has_racks: bool = False
     """Whether the first bookie is in one rack, and all others in a second."""
@@ -215,10 +220,23 @@ def draw(seed: int, workload: str) -> Config:
     _draw_repair(config)
     _draw_hand_offs(config)
     _draw_striping(config)
+    _draw_read_errors(config)
+    config.obeys_dsync = seed % 4 != 3
     config.memory_budget_bytes = random.Random(f"{seed}/memory").choice((0, 0, 0, 256, 8_000))
     config.page_ledgers = random.Random(f"{seed}/pages").choice((1, 1, 2, 500))
     config.has_second_ledger = seed % 20 == 17 and not config.repair
     return config
+
+
+def _draw_read_errors(config: Config) -> None:
+    """In some seeds, add bad sectors to the planned faults, or let all disks fail for a while."""
+    chance = random.Random(f"{config.seed}/read errors")
+    if config.seed < FIRST_SEED_WITH_READ_ERRORS or chance.random() >= READ_ERROR_SHARE:
+        return
+    if chance.random() < 0.5:
+        config.faults = _repeated(chance, config.fault_phase_s, "passing_read_errors", 3)
+    elif config.faults[0].kind != "set_back_metadata":
+        config.faults += _repeated(chance, config.fault_phase_s, "bad_sector", 3)
 
 
 def _draw_striping(config: Config) -> None:

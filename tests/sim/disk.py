@@ -7,19 +7,27 @@ they become durable only if they are written again.
 
 Appends are arranged by the real `AppendLayout`: they write their first sector again, and end in
 zeros. The sectors of one write reach the disk in any order, each either whole or not at all (R25).
+
+As on real systems, a write with `O_DSYNC` syncs before it stores a new size, and some file systems
+ignore that flag. A change of the folder is durable only after the folder's sync (R30). A read error
+covers a whole page, and lasts until a fault ends it (R29).
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 
-from magnetar.errors import DiskFailure
+from bookie.scan import PAGE_BYTES
+from magnetar.errors import CorruptRecord, DiskFailure
 from magnetar.runtime.disk import AppendFile, ByteRange, DiskFull, OnAppended
 from magnetar.runtime.network import Buffer
 from serverlib.runtime.append_layout import AppendLayout, SectorWrite
+from serverlib.runtime.folder_changes import create_file, remove_file, replace_file
 from tests.sim.loop import SimLoop
 from tests.sim.trace import Trace
 
@@ -41,7 +49,15 @@ class DiskTimes:
 class FileState:
     """A file, shared by all its handles and kept across restarts."""
 
-    __slots__ = ("append_starts", "content", "durable_bytes", "length", "name", "unwritten")
+    __slots__ = (
+        "append_starts",
+        "bad_pages",
+        "content",
+        "durable_bytes",
+        "length",
+        "name",
+        "unwritten",
+    )
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -51,6 +67,11 @@ class FileState:
         """The durable length of the file, which includes the zeros after `durable_bytes`."""
         self.append_starts: list[int] = []
         self.unwritten: list[tuple[int, int]] = []
+        self.bad_pages: set[int] = set()
+
+    def is_readable(self, start: int, stop: int) -> bool:
+        pages = range(start // PAGE_BYTES, -(-stop // PAGE_BYTES))
+        return start >= stop or not any(page in pages for page in self.bad_pages)
 
     def cut_to(self, length: int) -> None:
         """Truncate the file durably."""
@@ -114,6 +135,10 @@ class Machine:
         self.fail_next_sync = False
         self.slow_s = 0.0
         self.on_append: Callable[[], None] | None = None
+        self.obeys_dsync = True
+        self.unsynced: list[dict[str, FileState | None]] = []
+        """The changes of the folder since its last sync, each as the entries that it replaced."""
+        self.has_had_read_errors = False
         self.torn_tails = 0
         self.rotten: list[tuple[str, int]] = []
         self._life = 0
@@ -123,6 +148,7 @@ class Machine:
     def boot(self) -> SimDisk:
         """Return the disk for a new incarnation. The I/O of older ones never completes."""
         self._life += 1
+        self.unsynced.clear()  # `FileDisk` syncs the folder that it opens
         return SimDisk(self, self._life)
 
     def alive(self, life: int) -> bool:
@@ -147,8 +173,43 @@ class Machine:
             append.abandon(self.chance)
         if not power_cut:
             return
+        while self.unsynced and self.chance.random() < 0.7:
+            self._set_entries(lost := self.unsynced.pop())
+            self.trace.note(f"power cut {self.name}", f"undoes the change of {sorted(lost)}")
+        self.unsynced.clear()
         for name in sorted(self.files):
             self._cut(self.files[name])
+
+    def change_folder(self, entries: dict[str, FileState | None]) -> None:
+        """Add, replace or remove files in one step, which is not durable yet."""
+        self.unsynced.append({name: self.files.get(name) for name in entries})
+        self._set_entries(entries)
+
+    def _set_entries(self, entries: dict[str, FileState | None]) -> None:
+        for name, file in entries.items():
+            self.files.pop(name, None)
+            if file is not None:
+                self.files[name], file.name = file, name
+
+    def fail_reads(self, *, recent: bool) -> bool:
+        """Make some pages of a file unreadable, and return whether there was a file.
+
+        With `recent`, choose them near the end of the file that was written last.
+        """
+        names = [self._newest] if recent else sorted(self.files)
+        logs = [self.files[n] for n in names if n in self.files and n.startswith(("log-", "run-"))]
+        if not logs or not (file := self.chance.choice(logs)).content:
+            return False
+        last = (len(file.content.rstrip(b"\0")) - 1) // PAGE_BYTES
+        first = self.chance.randint(max(last - 3, 0) if recent else 0, max(last, 0))
+        file.bad_pages.update(range(first, first + self.chance.choice((1, 1, 4))))
+        self.has_had_read_errors = True
+        self.trace.note(f"bad pages {self.name}/{file.name}", sorted(file.bad_pages))
+        return True
+
+    def heal_reads(self) -> None:
+        for file in self.files.values():
+            file.bad_pages.clear()
 
     def _cut(self, file: FileState) -> None:
         for start, stop in file.unwritten:
@@ -187,6 +248,7 @@ class Machine:
     def set_back(self, snapshot: Snapshot) -> None:
         """Replace the disk's content with the snapshot."""
         self.files = {}
+        self.unsynced.clear()
         for name, content in snapshot.files.items():
             file = self.files[name] = FileState(name)
             file.content += content + bytes(snapshot.zeros.get(name, 0))
@@ -246,7 +308,8 @@ class SimFile(AppendFile):
     def _layout_at_end(self) -> AppendLayout:
         content = self._state.content
         tail = content[len(content) - len(content) % SECTOR_BYTES :]
-        return AppendLayout(SECTOR_BYTES, len(content), bytes(tail))
+        obeys_dsync = self._disk.machine.obeys_dsync
+        return AppendLayout(SECTOR_BYTES, len(content), bytes(tail), obeys_dsync=obeys_dsync)
 
     @property
     def name(self) -> str:
@@ -284,6 +347,7 @@ class SimFile(AppendFile):
         machine._newest = state.name
         write = append.write
         state.append_starts.append(self.size_bytes)
+        length_before = len(state.content)
         state.write(write.offset, append.data)
         machine.trace.note(f"sync {machine.name}/{state.name}", write.end)
         if append.fails:
@@ -291,11 +355,16 @@ class SimFile(AppendFile):
             append.done.set_exception(DiskFailure(f"{machine.name}: fsync failed"))
             return
         self._layout.written(write)
-        state.durable_bytes, state.length = write.end, len(state.content)
+        if write.needs_sync or machine.obeys_dsync:
+            state.length = len(state.content) if write.needs_sync else length_before
+            state.durable_bytes = min(write.end, state.length)
         append.done.set_result(None)
 
     def read_at(self, offset: int, length: int) -> bytes:
-        return bytes(self._state.content[offset : min(offset + length, self.size_bytes)])
+        end = min(offset + length, self.size_bytes)
+        if not self._state.is_readable(offset, end):
+            raise CorruptRecord(f"cannot read {self.name} at offset {offset}: Input/output error")
+        return bytes(self._state.content[offset:end])
 
     async def read_ranges(
         self, ranges: Sequence[ByteRange], *, urgent: bool = False
@@ -314,6 +383,36 @@ class SimFile(AppendFile):
 
     def close(self) -> None:
         return None
+
+
+class _FolderCalls:
+    """The `FileCalls` of one operation. They take effect at once, but its sync takes time."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._syncing: list[dict[str, FileState | None]] = []
+
+    def write_synced(self, path: Path, content: bytes, mode: int, *, is_new: bool) -> None:
+        if is_new and str(path) in self._machine.files:
+            raise FileExistsError(errno.EEXIST, "File exists", str(path))
+        state = FileState(str(path))
+        state.content += content
+        state.durable_bytes = state.length = len(content)
+        self._machine.change_folder({str(path): state})
+
+    def rename(self, source: Path, target: Path) -> None:
+        moved = self._machine.files[str(source)]
+        self._machine.change_folder({str(source): None, str(target): moved})
+
+    def remove(self, path: Path) -> None:
+        self._machine.change_folder({str(path): None})
+
+    def sync_folder(self, path: Path) -> None:
+        self._syncing = [*self._machine.unsynced]
+
+    def finish(self) -> None:
+        unsynced, synced = self._machine.unsynced, {*map(id, self._syncing)}
+        unsynced[:] = [change for change in unsynced if id(change) not in synced]
 
 
 class SimDisk:
@@ -342,13 +441,17 @@ class SimDisk:
         return sorted(name for name in self.machine.files if name.startswith(prefix))
 
     async def create(self, name: str) -> SimFile:
-        if name in self.machine.files:
-            raise FileExistsError(name)
         if self.machine.full:
             raise DiskFull(f"{self.machine.name}: no space for a new file")
+        await self._change_folder(create_file, name)
+        return SimFile(self, self.machine.files[name])
+
+    async def _change_folder(self, change: Callable[..., None], name: str, *more: bytes) -> None:
+        calls = _FolderCalls(self.machine)
+        if self.machine.alive(self._life):
+            change(calls, Path(name), *more)
         await self.pass_time(self.machine.sync_delay_s())
-        state = self.machine.files[name] = FileState(name)
-        return SimFile(self, state)
+        calls.finish()
 
     async def open(self, name: str) -> SimFile:
         if name not in self.machine.files:
@@ -356,15 +459,10 @@ class SimDisk:
         return SimFile(self, self.machine.files[name])
 
     async def unlink(self, name: str) -> None:
-        await self.pass_time(self.machine.sync_delay_s())
-        self.machine.files.pop(name, None)
+        await self._change_folder(remove_file, name)
 
     async def replace(self, name: str, content: bytes) -> None:
-        await self.pass_time(self.machine.sync_delay_s())
-        state = FileState(name)
-        state.content += content
-        state.durable_bytes = state.length = len(content)
-        self.machine.files[name] = state
+        await self._change_folder(replace_file, name, content)
 
     def read(self, name: str) -> bytes:
         if name not in self.machine.files:

@@ -1,4 +1,4 @@
-"""Disk faults: slow, full, failing, corrupted, wiped, decommissioned or restored disks.
+"""Disk faults: slow, full, failing, unreadable, corrupted, wiped, decommissioned or restored disks.
 
 Only one bookie of a run loses data, so fewer copies are lost than the ack quorum stores.
 """
@@ -75,6 +75,42 @@ class DiskFaults:
         if bookie.running and self._chance.random() < 0.5:
             return self._stop(bookie, power_cut=self._chance.random() < 0.5)
         return nothing
+
+    def _bad_sector(self) -> Undo | None:
+        """Fail reads of the one bookie that may lose data, and mostly restart it.
+
+        Half of these errors last for ever.
+        """
+        chance, bookie = self._chance, self._world.bookies[self._rotting]
+        machine = bookie.machine
+        if self._world.config.quorums.ack_quorum < 2 or not bookie.running:
+            return None  # the only copy could be hit
+        if not machine.fail_reads(recent=chance.random() < 0.7):
+            return None
+        machine.rotten.append(("bad sector", 0))
+        if chance.random() < 0.8:
+            bookie.stop(chance.random() < 0.5)
+            bookie.start()
+        return machine.heal_reads if chance.random() < 0.5 else nothing
+
+    def _passing_read_errors(self) -> Undo | None:
+        """Restart all bookies while their disks fail, and again afterwards. Nothing may be lost."""
+        world, chance = self._world, self._chance
+        if not all(bookie.storage is not None for bookie in world.bookies):
+            return None
+        for bookie in world.bookies:
+            bookie.stop(chance.random() < 0.5)
+            bookie.machine.fail_reads(recent=True)
+            bookie.start()
+        world.loop.after(chance.uniform(0.0, 0.4), lambda: world.healed or world.move_owner())
+
+        def undo() -> None:
+            for bookie in world.bookies:
+                bookie.machine.heal_reads()
+                bookie.stop(chance.random() < 0.5)
+                bookie.start()
+
+        return undo
 
     def _wipe_disk(self) -> Undo | None:
         """Restart the one bookie that may lose data with an empty disk."""

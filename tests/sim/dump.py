@@ -38,9 +38,11 @@ async def check_all_copies(world: World) -> list[str]:
     for bookie in world.bookies:
         storage = bookie.storage
         rotten = bookie.machine.rotten
-        if storage is not None and not rotten and storage.states.node_state.limbo_epoch:
-            violations.append(f"R17 {bookie.name} is in limbo though its disk lost nothing")
-        if storage is not None and storage.serving:
+        if storage is not None and not rotten:
+            state = storage.states.node_state
+            if state.in_limbo if bookie.machine.has_had_read_errors else state.limbo_epoch:
+                violations.append(f"R17 {bookie.name} is in limbo though its disk lost nothing")
+        if storage is not None and storage.serving and not storage.unread.pages:
             for file_id in sorted(storage.files.listed - {storage.log.active_file_id}):
                 file = storage.files[file_id]
                 if len(bookie.machine.files[file.name].content) > file.size_bytes:

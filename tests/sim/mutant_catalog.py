@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from tests.sim.config import FIRST_SEED_WITH_KEYS
+from tests.sim.config import FIRST_SEED_WITH_KEYS, FIRST_SEED_WITH_READ_ERRORS
 from tests.sim.objects.plan import FIRST_SEED
 
 
@@ -49,6 +49,11 @@ def _with_keys(
 ) -> Mutant:
     mutant = _mutant(name, defect, *changes, workload=workload)
     return replace(mutant, min_seed=FIRST_SEED_WITH_KEYS)
+
+
+def _with_read_errors(name: str, defect: str, *changes: tuple[str, str, str]) -> Mutant:
+    mutant = _mutant(name, defect, *changes, workload="log")
+    return replace(mutant, min_seed=FIRST_SEED_WITH_READ_ERRORS)
 
 
 CATALOG: tuple[Mutant, ...] = (
@@ -255,18 +260,14 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "torn_tail_is_corruption",
         "replay takes a torn tail for corruption, so bookies end in limbo",
-        (
-            "bookie/replay.py",
-            "(outcome.corrupt if damage.start < outcome.mark else outcome.torn).append(damage)",
-            "outcome.corrupt.append(damage)",
-        ),
+        ("bookie/log_pass.py", "was_synced=damage.start < outcome.mark", "was_synced=True"),
         workload="log",
     ),
     _mutant(
         "tail_beyond_mark_dropped",
         "replay drops records after the last durable mark, though they may be acknowledged",
         (
-            "bookie/replay.py",
+            "bookie/log_pass.py",
             "        for commit in self._tail:\n            self._carry(commit)\n",
             "",
         ),
@@ -275,16 +276,8 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "corruption_is_torn_tail",
         "damage before the durable mark is passed over as if never acknowledged",
-        (
-            "bookie/replay.py",
-            "(outcome.corrupt if damage.start < outcome.mark else outcome.torn).append(damage)",
-            "outcome.torn.append(damage)",
-        ),
-        (
-            "bookie/replay.py",
-            "self._outcome.corrupt_entries += [(ledger_id, one) for one in damaged]",
-            "return",
-        ),
+        ("bookie/log_pass.py", "was_synced=damage.start < outcome.mark", "was_synced=False"),
+        ("bookie/log_pass.py", "else self._not_indexed(record)", "else ()"),
         workload="log",
     ),
     _mutant(
@@ -308,7 +301,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "zeroed_records_taken_for_space",
         "R25: acknowledged records that a fault has zeroed are denied",
-        ("bookie/replay.py", "damage.start >= outcome.mark and is_zeroed_end", "is_zeroed_end"),
+        ("bookie/log_pass.py", "damage.start >= outcome.mark and is_zeroed_end", "is_zeroed_end"),
         workload="log",
     ),
     _mutant(
@@ -317,12 +310,63 @@ CATALOG: tuple[Mutant, ...] = (
         ("bookie/replay.py", "any(damage.start == start for damage in self._damages)", "False"),
         workload="log",
     ),
+    _with_read_errors(
+        "read_error_ends_the_log",
+        "R29: a read error hides all that follows, and the start cuts the log there",
+        (
+            "bookie/scan.py",
+            "            except StorageError:\n                pass\n",
+            '            except StorageError:\n                return b""\n',
+        ),
+    ),
+    _with_read_errors(
+        "unread_tail_is_cut",
+        "R29: a start cuts off a tail that it could not read",
+        ("bookie/log_pass.py", "        if not outcome.keeps_tail:\n", "        if True:\n"),
+    ),
+    _with_read_errors(
+        "read_error_without_limbo",
+        "R29: a bookie denies the entries that it could not read",
+        ("bookie/log_pass.py", "self.lost_files or self.unread or", "self.lost_files or"),
+    ),
+    _with_read_errors(
+        "limbo_ends_without_the_records",
+        "R29: a limbo ends when its read error passes, but the hidden entries are not indexed",
+        ("bookie/unread.py", "        return self._not_indexed(record)\n", "        return ()\n"),
+    ),
+    _with_read_errors(
+        "passed_error_stays_a_loss",
+        "R29: a part that has become readable is never read again",
+        ("bookie/unread.py", "elif await self._is_readable(part):", "elif False:"),
+    ),
+    _mutant(
+        "new_size_not_synced",
+        "R30: a commit that makes its file longer relies on O_DSYNC, so a power cut takes it",
+        ("serverlib/runtime/append_layout.py", "lengthens or not self._obeys", "not self._obeys"),
+        workload="log",
+    ),
+    _mutant(
+        "dsync_trusted_everywhere",
+        "R30: a commit relies on O_DSYNC on a file system that ignores the flag",
+        ("serverlib/runtime/append_layout.py", "lengthens or not self._obeys_dsync", "lengthens"),
+        workload="log",
+    ),
+    _mutant(
+        "new_file_not_synced_in_folder",
+        "R30: a power cut takes a new log file out of its folder",
+        (
+            "serverlib/runtime/folder_changes.py",
+            "        calls.sync_folder(path.parent)\n    except",
+            "    except",
+        ),
+        workload="log",
+    ),
     _mutant(
         "mark_not_compared",
         "R17: a disk that was set back to an earlier moment denies what it acknowledged since",
         (
-            "bookie/replay.py",
-            "        return self.end < self.reported_mark\n",
+            "bookie/log_pass.py",
+            "        return self.end < self.reported_mark and not self.keeps_tail\n",
             "        return False\n",
         ),
         workload="log",
@@ -545,7 +589,11 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "group_replayed_as_its_first_entry",
         "R22: the other entries of a group are absent after a restart",
-        ("bookie/replay.py", "[int] = header.entry_ids", "[int] = header.entry_ids[:1]"),
+        (
+            "bookie/log_pass.py",
+            "return record.header.entry_ids if",
+            "return record.header.entry_ids[:1] if",
+        ),
         workload="log",
     ),
     _mutant(

@@ -7,7 +7,8 @@ import random
 
 import pytest
 
-from magnetar.errors import ConnectionFailed, ConnectionLoss, DiskFailure
+from bookie.scan import PAGE_BYTES
+from magnetar.errors import ConnectionFailed, ConnectionLoss, CorruptRecord, DiskFailure
 from magnetar.runtime.network import Address
 from tests.sim.disk import Machine
 from tests.sim.loop import Deadlock, Livelock, RunQueue, SimLoop
@@ -235,6 +236,48 @@ def test_a_killed_process_leaves_bytes_that_a_later_power_cut_may_take() -> None
         machine.stop(power_cut=True)
         fates.add((seen > 0, len(machine.boot().read("log")) > 0))
     assert (True, False) in fates and (True, True) in fates
+
+
+@pytest.mark.parametrize("is_finished", [True, False])
+def test_R30_a_power_cut_undoes_only_unfinished_changes_of_the_folder(is_finished: bool) -> None:
+    fates = set()
+    for seed in range(20):
+        loop = make_loop(seed)
+        machine = Machine(loop, random.Random(seed), Trace(loop), "m")
+
+        async def scenario(machine: Machine = machine) -> None:
+            disk = machine.boot()
+            await disk.replace("small", b"old")
+            await disk.create("gone")
+            changes = (disk.create("new"), disk.unlink("gone"), disk.replace("small", b"new"))
+            for change in changes:
+                task = asyncio.create_task(change)
+                await (task if is_finished else asyncio.sleep(0))
+            machine.stop(power_cut=True)
+
+        loop.run_until_complete(scenario())
+        disk = machine.boot()
+        fates.add(("new" in disk.names(), "gone" in disk.names(), disk.read("small")))
+    assert (True, False, b"new") in fates
+    assert len(fates) == 1 if is_finished else (False, True, b"old") in fates
+
+
+def test_a_read_error_covers_a_page_until_it_passes() -> None:
+    loop = make_loop()
+    machine = Machine(loop, random.Random(1), Trace(loop), "m")
+
+    async def scenario() -> None:
+        file = await machine.boot().create("log-1")
+        await file.append_and_sync([b"x" * 8 * PAGE_BYTES])
+        assert machine.fail_reads(recent=True)
+        start = min(machine.files["log-1"].bad_pages) * PAGE_BYTES
+        assert file.read_at(start - 10, 10) == b"x" * 10
+        with pytest.raises(CorruptRecord):
+            file.read_at(start + PAGE_BYTES - 1, 1)
+        machine.heal_reads()
+        assert file.read_at(start, 10) == b"x" * 10
+
+    loop.run_until_complete(scenario())
 
 
 def test_a_failed_sync_is_fatal_and_its_bytes_are_not_durable() -> None:

@@ -75,6 +75,8 @@ class World:
             Machine(self.loop, random.Random(f"{seed}/disk{n}"), self.trace, f"k{n}", config.disks)
             for n in range(config.bookie_count)
         ]
+        for machine in self.machines:
+            machine.obeys_dsync = config.obeys_dsync
         self.bookies: list[BookieProcess] = [
             BookieProcess(self, f"k{n}", n) for n in range(config.bookie_count)
         ]
