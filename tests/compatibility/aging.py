@@ -27,6 +27,7 @@ AGES_HOURS = (0.5, 2, 48, 96, 200, 10_000)
 """One age on each side of every default retention."""
 ROUNDS = 4
 """The rounds of maintenance after which retention has deleted all that it can."""
+LATEST = InitialPosition.Latest
 AWAY = {"clean": False, "session_expiry": 100 * 3_600}
 BY_KAFKA = ("kafka-created", "kafka-used", "kafka-group", "kafka-unsubscribed")
 PLAIN = ("unsubscribed", "skipped", "backlog", "consumed", "kept", "mqtt", *BY_KAFKA[1:])
@@ -52,7 +53,7 @@ async def write_subscriptions(client: Client) -> None:
     for topic in ("consumed", "kept"):
         await subscriptions.clear_backlog(topic, "early")
     for topic in ("skipped", "backlog", "kept", "halves"):
-        await (await client.subscribe(topic, "late")).close()
+        await (await client.subscribe(topic, "late", initial_position=LATEST)).close()
         await publish(client, topic, b"4")
 
 
@@ -72,7 +73,7 @@ async def write_records(server: Server) -> None:
 
     await eventually(has_hold)
     for topic in ("kafka-used", "kafka-group"):
-        await admin.subscriptions.create(topic, "late")
+        await admin.subscriptions.create(topic, "late", LATEST)
 
 
 async def write(folder: Path) -> None:

@@ -1,4 +1,4 @@
-"""Transactions in a cluster that has a broker of this tree and one of release 0.6.0."""
+"""Transactions in a cluster that has a broker of this tree and one of the previous release."""
 
 from __future__ import annotations
 

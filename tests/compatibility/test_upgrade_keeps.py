@@ -44,7 +44,8 @@ def test_an_upgrade_deletes_nothing_that_was_kept_and_moves_no_subscription(tmp_
         case: old[case]["backlogs"] for case in old
     }
     # The cases are what their names say, and retention has run in both.
-    assert old["mqtt after 10000 h"]["stored"] == ["20", "21", "stop"]
+    assert old["mqtt after 2 h"]["stored"] == ["20", "21", "stop"]
+    assert old["mqtt after 10000 h"]["stored"] == []
     assert old["skipped after 0.5 h"]["stored"] == ["1", "2", "3", "4"]
     assert old["backlog after 10000 h"]["backlogs"] == {"early": ["2", "3", "4"], "late": ["4"]}
     assert old["kafka-group after 96 h"]["stored"] == ["record"]

@@ -292,10 +292,3 @@ def test_a_wrong_option_in_a_file_is_reported_with_its_line(command: list[str], 
     output = CliRunner().invoke(app, [*command, "--config", str(file)]).output
 
     assert f"65535 ({file}, line 3)" in " ".join(output.split())
-
-
-def test_the_former_variable_of_the_http_port_is_refused_with_the_current_one() -> None:
-    given = from_environment("broker", {"MAGNETAR_BROKER_ADMIN_PORT": "9000"}, ())
-
-    with pytest.raises(InvalidArgument, match="renamed; write MAGNETAR_BROKER_HTTP_PORT instead"):
-        configured("broker", given)

@@ -283,7 +283,7 @@ async def test_a_broker_without_transactions_gets_none_of_their_messages(monkeyp
         assert await delivered(cluster.client) == [b"plain"]
 
 
-@pytest.mark.parametrize("adds_at_once", [True, False], ids=["this release", "0.6"])
+@pytest.mark.parametrize("adds_at_once", [True, False], ids=["added", "not added"])
 async def test_the_first_topics_need_a_call_only_if_the_coordinator_has_not_added_them(
     cluster, monkeypatch, adds_at_once
 ):
