@@ -14,6 +14,7 @@ import re
 import stat
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -27,6 +28,7 @@ SECTOR_BYTES = 512
 BLOCK_BYTES = 4096
 _COUNT_BYTES = 8
 _BAD = b"\1"
+_UNMOUNT_LIMIT_S = 30
 
 
 class _Sectors:
@@ -104,10 +106,11 @@ class FailingDevice:
 
     def remount(self) -> None:
         """Empty all caches of the file system, as a reboot does. No file may be open."""
-        _run("umount", self.path)
+        _unmount(self.path)
         self._mount()
 
     def _mount(self) -> None:
+        self.path.mkdir()
         _run("blockdev", "--flushbufs", self._device)
         _run(
             "mount", "-o", "noatime,errors=continue,inode_readahead_blks=0", self._device, self.path
@@ -121,7 +124,6 @@ def failing_device(folder: Path, megabytes: int = 512) -> Iterator[FailingDevice
     image, flags, served, path = (folder / name for name in ("image", "flags", "served", "mount"))
     size_bytes = megabytes << 20
     served.mkdir(parents=True)
-    path.mkdir()
     with ExitStack() as stack:
         for file, size in ((image, size_bytes), (flags, _COUNT_BYTES + size_bytes // SECTOR_BYTES)):
             file.touch()
@@ -131,19 +133,24 @@ def failing_device(folder: Path, megabytes: int = 512) -> Iterator[FailingDevice
         _run("mkfs.ext4", "-q", f"-b{BLOCK_BYTES}", f"-I{BLOCK_BYTES}", "-N2048", image)
         sectors = _Sectors(flags)
         stack.callback(sectors.shared.close)
-        command = [sys.executable, "-m", __name__, image, flags, served]
-        # In its own session, it outlives a Ctrl-C until the file system is unmounted.
-        server = stack.enter_context(subprocess.Popen(command, start_new_session=True))
-        stack.callback(server.kill)
+        command = [sys.executable, "-m", __name__, image, flags, served, path]
+        # In its own session, it outlives tests that are killed, and unmounts for them.
+        server = subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
+        stack.callback(_stop, server)
         eventually_blocking(served.is_mount)
-        stack.callback(_run, "umount", "--lazy", served)
         name = _run("losetup", "--find", "--show", served / "device").strip()
-        stack.callback(_run, "losetup", "--detach", name)
         device = FailingDevice(path, name, sectors, size_bytes)
         device._mount()
-        stack.callback(_run, "umount", "--lazy", path)
         stack.callback(device.heal)
         yield device
+
+
+def _stop(server: subprocess.Popen) -> None:
+    with server:
+        try:
+            server.communicate(timeout=_UNMOUNT_LIMIT_S)  # it ends once no file is open
+        finally:
+            server.kill()
 
 
 def _require_support() -> None:
@@ -162,6 +169,11 @@ def _run(program: str, *arguments: str | Path) -> str:
     return done.stdout
 
 
+def _unmount(path: Path, *options: str) -> None:
+    _run("umount", *options, path)
+    path.rmdir()  # also ends the copies of the mount in the namespaces of other tests
+
+
 def _drop_from_cache(file: Path) -> None:
     descriptor = os.open(file, os.O_RDONLY)
     try:
@@ -171,7 +183,16 @@ def _drop_from_cache(file: Path) -> None:
         os.close(descriptor)
 
 
-def _serve(image: Path, flags: Path, folder: Path) -> None:
+def _unmount_when_input_ends(served: Path, path: Path) -> None:
+    sys.stdin.read()
+    if path.is_mount():
+        _unmount(path, "--lazy")
+    for name in _run("losetup", "-nO", "NAME", "--associated", served / "device").split():
+        _run("losetup", "--detach", name)
+    _unmount(served, "--lazy")
+
+
+def _serve(image: Path, flags: Path, served: Path, path: Path) -> None:
     import mfusepy  # loads libfuse
 
     descriptor, sectors = os.open(image, os.O_RDWR), _Sectors(flags)
@@ -195,7 +216,8 @@ def _serve(image: Path, flags: Path, folder: Path) -> None:
             sectors.mark(offset, len(data), bad=False)
             return os.pwrite(descriptor, data, offset)
 
-    mfusepy.FUSE(OneFile(), str(folder), raw_fi=True, foreground=True, nothreads=True)
+    threading.Thread(target=_unmount_when_input_ends, args=(served, path), daemon=True).start()
+    mfusepy.FUSE(OneFile(), str(served), raw_fi=True, foreground=True, nothreads=True)
 
 
 if __name__ == "__main__":

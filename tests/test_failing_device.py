@@ -1,11 +1,14 @@
 """The failing device behaves like a drive with a bad sector."""
 
 import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from tests.failing_device import failing_device
+from tests.support.waiting import eventually_blocking
 
 pytestmark = pytest.mark.slow
 
@@ -46,3 +49,17 @@ def test_an_inode_and_the_entries_of_a_folder_can_fail(tmp_path: Path) -> None:
         assert good.exists()
         device.heal()
         assert bad.exists()
+
+
+def test_a_killed_test_leaves_no_mount(tmp_path: Path) -> None:
+    with failing_device(tmp_path / "supported"):
+        pass
+    program = f"""
+import os, pathlib, tests.failing_device
+with tests.failing_device.failing_device(pathlib.Path("{tmp_path}/killed")):
+    os._exit(0)
+"""
+
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+    eventually_blocking(lambda: str(tmp_path) not in Path("/proc/mounts").read_text())
