@@ -11,6 +11,7 @@ and C' is C with a damaged byte.
     C         C             continue
     C'        C             write C again and continue
     none      C             the disk was lost: refuse to start, unless --accept-loss is given
+    unreadable              refuse to start, and change nothing
     C         D             the disk of another bookie or cluster: always refuse to start
 """
 
@@ -26,6 +27,7 @@ from typing import Final
 from magnetar.errors import AlreadyExists, InvalidFrame, NotFound, StorageError
 from magnetar.ids import BookieId
 from magnetar.runtime.disk import Disk
+from magnetar.runtime.small_files import unreadable
 from metadata.bookies import BookieRepository
 
 COOKIE_NAME: Final = "cookie.json"
@@ -133,8 +135,11 @@ async def repair_cookie(disk: Disk, bookies: BookieRepository, bookie_id: Bookie
     """Restore the cookie on disk from the metadata if a few of its bytes are damaged."""
     try:
         local = disk.read(COOKIE_NAME)
+    except OSError:  # `_read_local` tells a missing file from an unreadable one
+        return
+    try:
         known, _ = await bookies.get_cookie(bookie_id)
-    except FileNotFoundError, NotFound:
+    except NotFound:
         return
     if (
         len(local) == len(known)
@@ -142,6 +147,17 @@ async def repair_cookie(disk: Disk, bookies: BookieRepository, bookie_id: Bookie
     ):
         _log.error("%s is damaged; restoring it from the metadata", COOKIE_NAME)
         await disk.replace(COOKIE_NAME, known)
+
+
+async def rewrite_if_unreadable(disk: Disk, cookie: bytes) -> None:
+    """Replace an unreadable cookie by the one with which the running bookie has started."""
+    try:
+        disk.read(COOKIE_NAME)
+    except FileNotFoundError:  # the disk may have been exchanged
+        return
+    except OSError as error:
+        _log.error("%s is unreadable and will be rewritten: %s", COOKIE_NAME, error)
+        await disk.replace(COOKIE_NAME, cookie)
 
 
 async def adopt(disk: Disk, cookie: Cookie) -> None:
@@ -187,6 +203,9 @@ def _read_local(disk: Disk) -> Cookie | None:
         return Cookie.decode(disk.read(COOKIE_NAME))
     except FileNotFoundError:
         return None
+    except OSError as error:
+        last_resort = "delete it, and start once with --accept-loss"
+        raise unreadable(f"log/{COOKIE_NAME}", error, last_resort) from error
     except InvalidFrame as error:
         raise WrongIdentity(
             f"cannot read the bookie's identity file log/{COOKIE_NAME}: {error}. If this is the"

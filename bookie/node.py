@@ -20,9 +20,10 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 from bookie.compaction import Compactor
+from bookie.damage_report import DamageReport
 from bookie.erasure import Eraser
 from bookie.garbage import GarbageCollector
-from bookie.identity import adopt, establish_identity, repair_cookie
+from bookie.identity import adopt, establish_identity, repair_cookie, rewrite_if_unreadable
 from bookie.index import Index
 from bookie.ledger_state import ALL_LEDGERS
 from bookie.repair.disk_check import DiskCheck
@@ -352,6 +353,7 @@ class BookieNode:
 
     async def _check_small_files(self) -> None:
         self._restore_detector.check_file()
+        await rewrite_if_unreadable(self._disk, self._cookie)
         await repair_cookie(self._disk, self._bookies, self.settings.bookie_id)
 
     async def stop(self) -> None:

@@ -29,6 +29,7 @@ from magnetar.errors import ConnectionLoss, InvalidFrame, MetadataError, Storage
 from magnetar.ids import BookieId, LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.disk import Disk
+from magnetar.runtime.small_files import unreadable
 from metadata.bookie_marks import BookieMark, BookieMarks, decode_mark, encode_mark
 from metadata.ledgers import LedgerRepository
 from metadata.restorations import RECENT_IDS_S, Restorations
@@ -80,9 +81,13 @@ class RestoreDetector:
         """Return the log position that this bookie last reported as synced.
 
         The disk and the metadata store each have a copy of the position, and the higher value is
-        returned. Call this before replay.
+        returned. Call this before replay. Raises StorageError if the disk's copy is unreadable.
         """
-        self._reported = self._saved = _read(self._disk)
+        try:
+            self._reported = self._saved = _read(self._disk)
+        except OSError as error:
+            last_resort = "delete it; a restore of the metadata may then go unnoticed"
+            raise unreadable(f"log/{REPORTED_MARK_NAME}", error, last_resort) from error
         recorded = await self._marks.read() or _NO_MARK
         newest = max(recorded, self._reported)
         is_new = recorded is _NO_MARK
@@ -180,10 +185,14 @@ class RestoreDetector:
     def check_file(self) -> None:
         """Verify the file that stores the last reported log position.
 
-        If the file is wrong, schedule a rewrite.
+        If the file is wrong or unreadable, schedule a rewrite.
         """
-        if _read(self._disk) != self._saved:
-            self._saved = _NO_MARK
+        try:
+            if _read(self._disk) == self._saved:
+                return
+        except OSError as error:
+            _log.error("%s is unreadable and will be rewritten: %s", REPORTED_MARK_NAME, error)
+        self._saved = _NO_MARK
 
     async def _write(self, next_ledger: LedgerId) -> None:
         mark = BookieMark(*self._storage.log.durable, next_ledger)

@@ -34,6 +34,7 @@ from ledger.wire import StripeFilter
 from magnetar.errors import CorruptRecord, StorageError
 from magnetar.ids import NO_ENTRY_ID, EntryId, LedgerId
 from magnetar.runtime.clock import yield_to_loop
+from magnetar.runtime.small_files import is_present
 from metadata.rocks import RocksFolder
 
 _ENTRY_KEY = struct.Struct(">cQQ")
@@ -93,7 +94,7 @@ class RocksIndex:
                 "%s; it is kept as %s, and the index is rebuilt from the log", error, aside.name
             )
             shutil.rmtree(aside, ignore_errors=True)
-            if folder.exists():
+            if is_present(folder):
                 folder.rename(aside)
             self._unreadable.unlink(missing_ok=True)
             self._files = self._open(folder)

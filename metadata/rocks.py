@@ -6,7 +6,7 @@ raw mode, because its other mode unpickles the stored data.
 
 The library also cannot tell a damaged log from a torn last write, and silently drops all that
 follows. The wrapper therefore notes the number of the last durable change in a file of its own, and
-refuses a database that ends before it.
+refuses a database that ends before it. A read error is different: the library refuses it by itself.
 
 On macOS the library syncs without `F_FULLFSYNC`. The wrapper therefore flushes the drive's cache
 itself wherever a caller relies on durability.
@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -39,7 +40,8 @@ from rocksdict import (
 
 from magnetar.errors import CorruptRecord, DiskFailure, StorageError
 from magnetar.runtime.disk import DiskFull, OutOfResources
-from magnetar.runtime.file_sync import flush_drive_cache
+from magnetar.runtime.file_sync import flush_drive_cache, make_folder
+from magnetar.runtime.small_files import is_present
 
 MAX_OPEN_FILES: Final = 256
 MAX_INFORMATION_LOG_BYTES: Final = 4 << 20
@@ -64,6 +66,10 @@ _HOST_PROBLEMS: Final = {
 """Maps RocksDB error texts to remedies. These texts indicate a problem of the host, not damaged
 data.
 """
+
+
+class UnreadableFiles(CorruptRecord):
+    """The disk has reported an error. Unlike other damage, it may pass."""
 
 
 class _Cursor:
@@ -120,13 +126,14 @@ class RocksFolder:
         confirmed, options = None, Options(raw_mode=True)
         options.set_max_open_files(MAX_OPEN_FILES)
         try:
-            if self._confirmed.exists():
+            if is_present(self._confirmed):
                 confirmed = int.from_bytes(self._confirmed.read_bytes())
-            elif (self._folder / "CURRENT").exists():  # of release 0.6 or earlier
+            elif is_present(self._folder / "CURRENT"):  # of release 0.6 or earlier
                 options.set_wal_recovery_mode(DBRecoveryMode.tolerate_corrupted_tail_records())
             else:
                 return
         except OSError as error:
+            error.filename = error.filename or str(self._confirmed)
             raise self._translate("cannot be opened", error) from error
         with contextlib.closing(self._read_only(options)) as reader:
             found = reader.latest_sequence_number()
@@ -151,7 +158,7 @@ class RocksFolder:
         # creation.
         options = self._options
         try:
-            self._folder.mkdir(parents=True, exist_ok=True)
+            make_folder(self._folder)
             self._db = Rdict(str(self._folder), options, column_families={"default": options})
         except Exception as error:  # rocksdict raises bare Exceptions
             raise self._translate("cannot be opened", error) from error
@@ -163,6 +170,7 @@ class RocksFolder:
         """
         with contextlib.suppress(StorageError):
             self.close()
+        self._refuse_if_damaged()
         self._open()
 
     def get(self, key: bytes) -> bytes | None:
@@ -340,7 +348,8 @@ class RocksFolder:
             if marker in text:
                 return OutOfResources(f"{self._folder} {problem}: {marker.lower()}; {advice}")
         self._on_damage()
-        return CorruptRecord(f"{self._folder} {problem}: {error}")
+        kind = UnreadableFiles if os.strerror(errno.EIO) in text else CorruptRecord
+        return kind(f"{self._folder} {problem}: {error}")
 
 
 def _absent_beside(key: bytes) -> bytes:

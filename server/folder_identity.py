@@ -15,7 +15,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from magnetar.runtime.file_sync import sync_file, sync_folder
+from magnetar.runtime.file_sync import make_folder
+from magnetar.runtime.small_files import create_durably, is_present, unreadable
 from serverlib.runtime.file_disk import write_durably
 
 FOLDER_NAME: Final = "identity"
@@ -29,15 +30,23 @@ _log = logging.getLogger(__name__)
 
 
 def is_copy(data: Path) -> bool:
-    """Return whether the folder was copied since `renew_identity`, or False if that never ran."""
+    """Return whether the folder was copied since `renew_identity`, or False if that never ran.
+
+    Raises StorageError if that is unknown.
+    """
     folder = data / FOLDER_NAME
     try:
         name, _, identity = (folder / _CURRENT).read_text(errors="replace").strip().partition(" ")
+        file = folder / name
+        return not (name.isalnum() and is_present(file) and identity == _identity(file))
     except FileNotFoundError:
         return False
-    return not (
-        name.isalnum() and (folder / name).exists() and identity == _identity(folder / name)
-    )
+    except OSError as error:
+        raise unreadable(
+            error.filename or folder / _CURRENT,
+            error,
+            f"move {folder} away, and run `magnetar cluster mark-restored` if {data} is a copy",
+        ) from error
 
 
 def renew_identity(data: Path) -> None:
@@ -45,10 +54,8 @@ def renew_identity(data: Path) -> None:
     folder = data / FOLDER_NAME
     file = folder / secrets.token_hex(8)
     try:
-        folder.mkdir(exist_ok=True)
-        with file.open("xb") as created:
-            sync_file(created.fileno())
-        sync_folder(folder)
+        make_folder(folder)
+        create_durably(file, b"", 0o666)
         write_durably(folder / _CURRENT, f"{file.name} {_identity(file)}\n".encode())
         for other in folder.iterdir():
             if other.name not in (file.name, _CURRENT):

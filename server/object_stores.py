@@ -12,8 +12,8 @@ from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
 from magnetar.errors import InvalidArgument
-from magnetar.runtime.file_sync import sync_folder
-from magnetar.runtime.small_files import text_of
+from magnetar.runtime.file_sync import make_folder
+from magnetar.runtime.small_files import is_present, text_of
 from serverlib.runtime.folder_store import FolderStore
 from serverlib.runtime.object_store import ObjectStore
 from serverlib.runtime.s3_keys import key_source
@@ -96,11 +96,10 @@ def _folder(flag: str, location: str) -> Path:
 def _create(folder: Path) -> None:
     """Create a folder durably. A failure is a store that is down, so the server still starts."""
     try:
-        for missing in [one for one in (*reversed(folder.parents), folder) if not one.is_dir()]:
-            missing.mkdir(exist_ok=True)
-            sync_folder(missing.parent)
-            if missing == folder:  # after the first start, this shows a typo or a missing mount
-                _log.info("created %s as a new, empty store", folder)
+        is_new = not is_present(folder)
+        make_folder(folder)
+        if is_new:  # after the first start, this shows a typo or a missing mount
+            _log.info("created %s as a new, empty store", folder)
     except OSError as error:
         _log.warning("cannot create %s, so nothing can be stored there: %s", folder, error.strerror)
 

@@ -31,6 +31,7 @@ from broker.settings import BrokerSettings
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import Clock, SystemClock
 from magnetar.runtime.network import Address, Network
+from magnetar.runtime.small_files import is_present
 from magnetar.setting import with_settings
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
@@ -241,10 +242,10 @@ def _with_secrets_key(security: Security, data: Path) -> Security:
         return security
     file = data / "secrets.key"
     try:
-        if not file.exists():
+        if not is_present(file):
             write_durably(file, f"{secrets.token_hex(32)}\n".encode(), 0o600)
     except OSError as error:
-        _log.warning("cannot create %s, so access keys will not work: %s", file, error)
+        _log.warning("cannot use %s, so access keys will not work: %s", file, error)
     return replace(security, access=replace(security.access, secrets_key=str(file)))
 
 
@@ -282,7 +283,7 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
     tls = settings.security.load_tls(
         settings.advertised or settings.listen, calls_peers=True, uses_grpc=True
     )
-    if not settings.data.exists():
+    if not is_present(settings.data):
         _require_free_ports(settings)  # so that a failed first start leaves no folder
     async with AsyncExitStack() as stack:
         embedded = EmbeddedStore.open(data_folder(settings.data / "metadata"), clock, end_process)

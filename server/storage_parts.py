@@ -31,7 +31,9 @@ from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock, SystemClock
+from magnetar.runtime.file_sync import make_folder
 from magnetar.runtime.network import Address, Network
+from magnetar.runtime.small_files import unreadable
 from magnetar.setting import Number, with_settings
 from metadata.bookies import BookieRepository
 from metadata.credentials import passwords_only
@@ -85,7 +87,7 @@ class Bookie:
 def data_folder(path: Path) -> Path:
     """Create a missing folder so that other users cannot read its messages or the cluster key."""
     try:
-        path.mkdir(0o770, parents=True, exist_ok=True)
+        make_folder(path, 0o770)
     except OSError as error:
         raise InvalidArgument(f"cannot use {path} as data folder: {error.strerror}") from error
     return path
@@ -94,7 +96,12 @@ def data_folder(path: Path) -> Path:
 def saved_bookie_id(data: Path) -> str:
     """Return the id that was generated for the bookie with this folder, or else ""."""
     file = data / _ID_FILE
-    return file.read_text("utf-8-sig", errors="replace").strip() if file.exists() else ""
+    try:
+        return file.read_text("utf-8-sig", errors="replace").strip()
+    except FileNotFoundError, NotADirectoryError:
+        return ""
+    except OSError as error:
+        raise unreadable(file, error, "delete it, and the id is taken from the cookie") from error
 
 
 async def _bookie_id(data: Path, disk: FileDisk, store: MetadataStore) -> BookieId:

@@ -30,6 +30,30 @@ PATH_ROOTS = (
     r"/(cluster|policies|tenants|topics|partitioned|generations|ledgers|bookies|brokers|locks)(/|$)"
 )
 
+MAY_MISS_A_FILE = {
+    "bookie/rocks_index.py",
+    "broker/access/providers/token_keys.py",
+    "broker/protocols/http/console/addresses.py",
+    "broker/protocols/http/console/rendering.py",
+    "client/magnetar/cli/admin/schema_files.py",
+    "client/magnetar/cli/contexts.py",
+    "client/magnetar/cli/server_packages.py",
+    "client/magnetar/runtime/file_sync.py",
+    "server/commands/local.py",
+    "server/commands/log_tail.py",
+    "server/control_groups.py",
+    "server/local/download.py",
+    "server/local/folder.py",
+    "server/local/process_cluster.py",
+    "server/local/processes.py",
+    "server/local/zookeeper.py",
+    "server/tools/restore.py",
+    "server/upgrade/program.py",
+    "server/upgrade/start_check.py",
+    "serverlib/runtime/direct_writes.py",
+}
+"""The files whose checks may take an error for an absence, because nothing is lost by that."""
+
 
 def _is_generated(path: Path) -> bool:
     return "_pb2" in path.name
@@ -81,6 +105,20 @@ def test_metadata_paths_are_built_in_one_file() -> None:
                     continue
                 if re.match(PATH_ROOTS, node.value):
                     yield _complaint(path, node, f"{node.value!r}: build it in paths.py")
+
+    _expect_none(complaints())
+
+
+def test_no_read_error_is_taken_for_an_absent_file() -> None:
+    hides_errors = re.compile(
+        r"(?<!entry)(?<!item)\.(exists|is_dir|is_file)\(\)|Path\.exists\)|\.r?glob\("
+        r"|os\.(walk|path\.(exists|isdir|isfile))\("
+    )
+
+    def complaints() -> Iterator[str]:
+        for path in _source_files():
+            if _shown(path) not in MAY_MISS_A_FILE and hides_errors.search(path.read_text()):
+                yield f"{_shown(path)}: use `small_files.is_present` or `iterdir`"
 
     _expect_none(complaints())
 

@@ -24,7 +24,7 @@ from magnetar.errors import CorruptRecord, NotSupported
 from magnetar.runtime.disk import DiskFull, OutOfResources
 from magnetar.runtime.file_sync import needs_drive_flush
 from metadata.embedded.store import Batch, StoredState
-from metadata.rocks import CONFIRMED, RocksFolder
+from metadata.rocks import CONFIRMED, RocksFolder, UnreadableFiles
 from metadata.tree import Node
 
 FORMAT: Final = 1
@@ -32,6 +32,10 @@ _NODE: Final = struct.Struct(">BIQ")
 _SESSION: Final = struct.Struct(">Q")
 _MILLIS: Final = struct.Struct(">BI")
 _COUNTER: Final = struct.Struct(">BQ")
+_IF_UNREADABLE: Final = (
+    "nothing was discarded, so check the disk and start again. If it stays unreadable, restore a"
+    " backup"
+)
 
 
 class RocksBackend:
@@ -44,6 +48,8 @@ class RocksBackend:
     def __init__(self, directory: Path) -> None:
         try:
             self._files = RocksFolder(directory, write_buffer_bytes=16 << 20)
+        except UnreadableFiles as error:
+            raise UnreadableFiles(f"{error}; {_IF_UNREADABLE}") from error
         except CorruptRecord as error:
             raise CorruptRecord(
                 f"{error}; its files were left unchanged. Restore a backup, or keep a copy of the"
@@ -57,6 +63,12 @@ class RocksBackend:
 
         Raises NotSupported for files of a newer release, and CorruptRecord for malformed ones.
         """
+        try:
+            return self._load()
+        except UnreadableFiles as error:
+            raise UnreadableFiles(f"{error}; {_IF_UNREADABLE}") from error
+
+    def _load(self) -> StoredState:
         state = StoredState({}, {}, 1)
         found = self._files.get(b"f")
         if found is not None and found[0] > FORMAT:

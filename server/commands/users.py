@@ -12,8 +12,8 @@ from magnetar.cli.new_password import read_password
 from magnetar.cli.printing import note
 from magnetar.cli.server_packages import require_libraries
 from magnetar.errors import InvalidArgument
-from magnetar.runtime.file_sync import sync_file
-from magnetar.runtime.small_files import text_of
+from magnetar.runtime.file_sync import sync_file, sync_folder
+from magnetar.runtime.small_files import is_present, text_of
 
 File = Annotated[
     Path,
@@ -85,7 +85,7 @@ def _replace(file: Path, name: str, lines: list[str]) -> None:
     try:
         new.touch(0o600, exist_ok=False)
         try:
-            if file.exists():
+            if is_present(file):
                 lines = [*_other_lines(file, name), *lines]
                 status = file.stat()
                 os.chown(new, status.st_uid, status.st_gid)
@@ -98,6 +98,7 @@ def _replace(file: Path, name: str, lines: list[str]) -> None:
         except BaseException:
             new.unlink()
             raise
+        sync_folder(file.parent)
     except FileExistsError:
         raise InvalidArgument(
             f"{file} is being edited by another command; if no other command is running, remove the"

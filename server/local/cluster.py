@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from magnetar.errors import InvalidArgument, NotSupported, ResourceInUse
+from magnetar.runtime.small_files import is_present
 from server.local import detached, processes
 from server.local.commands import READY, Role, Server
 from server.local.folder import Folder, all_layouts, user_folder
@@ -80,7 +81,7 @@ class LocalCluster:
         return added
 
     def _take_back(self, layout: Layout, added: Sequence[Server]) -> None:
-        if any((self.folder.path / server.name).is_dir() for server in added):
+        if any(is_present(self.folder.path / server.name) for server in added):
             self._say("the new bookies may have entries already, so they stay as stopped servers")
             return
         for server in added:

@@ -14,8 +14,11 @@ from typing import Final
 
 from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument, ResourceNotFound
+from magnetar.runtime.file_sync import make_folder
+from magnetar.runtime.small_files import is_present
 from server.local.commands import Server
 from server.local.layout import Layout
+from serverlib.runtime.file_disk import write_durably
 
 LAYOUT_FILE: Final = "local-cluster.json"
 VERSION: Final = 1
@@ -45,7 +48,7 @@ def exclusive(say: Callable[[str], None]) -> Iterator[int]:
 
     One lock covers all clusters, because they share the ports, the jars and the contexts file.
     """
-    _home().mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_folder(_home(), 0o700)
     with (_home() / ".lock").open("ab") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -73,9 +76,9 @@ class Folder:
 
     def has_cluster(self) -> bool:
         """Raises InvalidArgument if the folder has something else."""
-        if self._file.exists():
+        if is_present(self._file):
             return True
-        if self.path.exists() and set(self.path.iterdir()) - {self._draft}:
+        if is_present(self.path) and set(self.path.iterdir()) - {self._draft}:
             raise InvalidArgument(
                 f"{self.path} is not empty and is no local cluster; choose another --name"
             )
@@ -99,12 +102,8 @@ class Folder:
         )
 
     def write(self, layout: Layout) -> None:
-        self.path.mkdir(exist_ok=True)
-        with self._draft.open("w") as file:
-            json.dump({"version": VERSION, **asdict(layout)}, file, indent=2)
-            file.flush()
-            os.fsync(file.fileno())
-        self._draft.replace(self._file)
+        stored = {"version": VERSION, **asdict(layout)}
+        write_durably(self._file, json.dumps(stored, indent=2).encode())
 
     def delete(self) -> None:
         """Delete what the cluster has written, and the folder if nothing else is in it."""

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from magnetar.errors import NotSupported
+from magnetar.runtime.file_sync import make_folder
 from server.local import download
 from server.local.ports import LOOPBACK
 
@@ -35,7 +36,7 @@ class ZooKeeper:
 
     def configure(self, data: Path, port: int) -> list[str]:
         """Write a server's configuration into its data folder, and return its command line."""
-        data.mkdir(exist_ok=True)
+        make_folder(data)
         settings = {
             "dataDir": json.dumps(str(data))[1:-1],  # Java's properties have the escapes of JSON
             "clientPort": port,

@@ -7,13 +7,12 @@ The checksum ignores the JSON layout, so the file may be reformatted.
 from __future__ import annotations
 
 import json
-import os
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
 from magnetar.errors import InvalidArgument, NotSupported
-from magnetar.runtime.file_sync import sync_file
+from magnetar.runtime.small_files import create_durably
 
 Nodes = dict[str, bytes]
 _FORMAT_KEY: Final = "magnetar_metadata"
@@ -30,9 +29,7 @@ def write_export(file: Path, nodes: Nodes) -> None:
     texts = {path: value.decode(errors=_ANY_BYTES) for path, value in sorted(nodes.items())}
     document = {_FORMAT_KEY: _FORMAT, "sha256": _checksum(texts), "nodes": texts}
     try:
-        with open(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as opened:
-            print(json.dumps(document, indent=1), file=opened, flush=True)
-            sync_file(opened.fileno())
+        create_durably(file, f"{json.dumps(document, indent=1)}\n".encode())
     except OSError as error:
         raise InvalidArgument(f"cannot create {file}: {error.strerror}") from error
 

@@ -13,6 +13,7 @@ from ledger.backup.restore_checks import require_no_broker
 from magnetar.concurrency.together import for_each
 from magnetar.errors import AlreadyExists, InvalidArgument, NotFound, ResourceInUse
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.small_files import is_present
 from metadata import paths
 from metadata.cas import create_settled
 from metadata.cluster import read_cluster
@@ -41,7 +42,11 @@ def session(options: Mapping[str, Any]) -> AbstractAsyncContextManager[MetadataS
 
 @asynccontextmanager
 async def _in_folder(data: Path) -> AsyncIterator[MetadataStore]:
-    folder = next((one for one in (data / "metadata", data) if any(one.glob("CURRENT"))), None)
+    places = (data / "metadata", data)
+    try:
+        folder = next((one for one in places if is_present(one / "CURRENT")), None)
+    except OSError as error:
+        raise InvalidArgument(f"cannot read {error.filename}: {error.strerror}") from error
     if folder is None:
         raise InvalidArgument(
             f"{data} has no metadata; give the --data folder of `magnetar standalone` or"

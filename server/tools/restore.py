@@ -32,6 +32,7 @@ from ledger.backup.restore_reader import BackupReader, Retries
 from ledger.quorum import Quorums
 from magnetar.errors import InvalidArgument, NotFound, ResourceExists
 from magnetar.runtime.clock import SystemClock
+from magnetar.runtime.small_files import is_present
 from magnetar.topic import TopicName
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
@@ -143,8 +144,8 @@ class RestoreCommand:
         """Run the folder's metadata and bookie. The folder is created only after all checks."""
         plan = self._plan(manifest, 1, {}, False)
         await self._require_choice(summary, manifest, plan)
-        if not (data / "metadata" / "CURRENT").exists():  # it has no database
-            for name in sorted({*(os.listdir(data) if data.exists() else ())} - _ALLOWED_FILES):
+        if not is_present(data / "metadata" / "CURRENT"):  # it has no database
+            for name in sorted({*(os.listdir(data) if is_present(data) else ())} - _ALLOWED_FILES):
                 raise ResourceExists(f"{data} is not empty: it has {name}; use an empty folder")
             self._require_space(data, manifest)
             data_folder(data / "metadata")
@@ -169,7 +170,7 @@ class RestoreCommand:
     def _require_space(self, data: Path, manifest: Manifest) -> None:
         elsewhere = offloaded_only(manifest) if self.object_store else set()
         sizes = [(one.size_bytes, 1) for one in manifest.ledgers if one.ledger_id not in elsewhere]
-        disk = shutil.disk_usage(next(filter(Path.exists, (data, *data.absolute().parents))))
+        disk = shutil.disk_usage(next(filter(is_present, (data, *data.absolute().parents))))
         require_space(sizes, [(disk.free, disk.total)])
 
     async def _fill(

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from magnetar.runtime.file_sync import sync_data, sync_folder
+from magnetar.runtime.small_files import is_present
 from serverlib.runtime.object_store import ObjectInfo, ObjectNotFound, ObjectStoreError, check_key
 
 THREADS: Final = 8
@@ -146,7 +147,7 @@ class FolderStore:
             with suppress(FileNotFoundError):
                 if entry.is_dir(follow_symlinks=False):
                     folders.append(f"{key}/{entry.name}")
-                elif os.path.isfile(entry) if entry.is_symlink() else entry.is_file():
+                elif _is_file(entry):
                     files.append(ObjectInfo(f"{key}/{entry.name}", entry.stat().st_size))
         return tuple(files), tuple(folders)
 
@@ -221,8 +222,18 @@ def _set_mode(path: Path, mode: int) -> None:
         path.chmod(mode)
 
 
+def _is_file(entry: os.DirEntry[str]) -> bool:
+    """Return whether the entry is a file or a link to one. Raises OSError if that is unknown."""
+    try:
+        return entry.is_file()
+    except OSError as error:
+        if error.errno in (errno.ELOOP, errno.ENOTDIR):  # a link that leads nowhere
+            return False
+        raise
+
+
 def _check_root(root: Path) -> None:
-    if not root.is_dir():
+    if not (is_present(root) and stat.S_ISDIR(root.stat().st_mode)):
         raise OSError("the folder does not exist; create or mount it")
 
 
@@ -232,6 +243,7 @@ def _folders_of(root: Path, path: Path) -> tuple[Path, ...]:
 
 
 def _delete(root: Path, path: Path) -> None:
+    """Delete durably, so that a power cut cannot bring back a summary without its objects (B3)."""
     try:
         path.unlink()
     except _NO_SUCH_FILE:
@@ -239,3 +251,6 @@ def _delete(root: Path, path: Path) -> None:
     with suppress(OSError):  # the first folder that is not empty
         for folder in _folders_of(root, path):
             folder.rmdir()
+    for folder in (*_folders_of(root, path), root):
+        with suppress(*_NO_SUCH_FILE):
+            return sync_folder(folder)

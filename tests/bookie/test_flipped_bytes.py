@@ -1,6 +1,7 @@
 """A byte is flipped in each kind of file of a bookie, on a real disk with RocksDB."""
 
 import asyncio
+import os
 import shutil
 from contextlib import AsyncExitStack, suppress
 
@@ -11,7 +12,7 @@ from bookie.log_files import file_name
 from bookie.record import FILE_HEADER_BYTES, RECORD_HEADER_BYTES, RecordKind
 from bookie.scan import FoundCommit, scan_file
 from ledger.wire import NEGATIVES, ReadRequest, Status
-from magnetar.errors import InvalidFrame
+from magnetar.errors import InvalidFrame, StorageError
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
 from metadata.bookie_marks import BookieMark, decode_mark, encode_mark
@@ -22,6 +23,7 @@ from metadata.restorations import Restorations
 from server.storage_parts import Bookie, _running_bookie
 from serverlib.runtime.tcp import TcpNetwork
 from tests.bookie.harness import request
+from tests.support.file_faults import IO_ERROR, unreadable
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
@@ -212,6 +214,29 @@ async def test_a_flipped_byte_is_never_served_and_is_repaired(victim, place, run
     assert await add(victim.node, request(ENTRIES, ledger=1)) is Status.FENCED
     assert (victim.folder / "bookie-id").read_text().strip() == name
     assert not (await Restorations(victim.store).read()).end
+
+
+@pytest.mark.parametrize("name", ["cookie.json", "told.json"])
+async def test_an_unreadable_small_file_is_written_again_and_stops_no_scrub(victim, name):
+    file = victim.folder / "log" / name
+    with file.open("rb") as old, unreadable(file):
+        await victim.scrubbed()
+        await eventually(lambda: os.fstat(old.fileno()).st_nlink == 0)
+
+    await victim.stop()
+    await victim.start()
+    assert await victim.served() == 3 * ENTRIES
+
+
+@pytest.mark.parametrize("name", ["cookie.json", "told.json"])
+async def test_an_unreadable_small_file_stops_the_start_and_is_kept(victim, name):
+    await victim.stop()
+    content = (file := victim.folder / "log" / name).read_bytes()
+
+    with unreadable(file), pytest.raises(StorageError, match=f"cannot read log/{name}: {IO_ERROR}"):
+        await victim.start()
+
+    assert file.read_bytes() == content
 
 
 async def test_a_start_that_finds_the_index_damaged_rebuilds_it(victim):

@@ -27,10 +27,12 @@ def test_standalone_syncs_fully_and_survives_a_kill(standalone: Standalone, tmp_
         calls = [line.split(" ", 1) for line in record.read_text().splitlines()]
         record.write_text("")
         assert {call for call, _ in calls} == {"F_FULLFSYNC"}
-        return {Path(path).relative_to(standalone.data.resolve()) for _, path in calls}
+        return {
+            Path(path).relative_to(standalone.data.resolve(), walk_up=True) for _, path in calls
+        }
 
     standalone.start(module=module)
-    assert {Path("bookie/log"), Path("bookie/index")} <= newly_synced()
+    assert {Path(".."), Path("bookie/log"), Path("bookie/index")} <= newly_synced()
     with Client(standalone.url) as client:
         producer = client.create_producer("t")
         assert Path("metadata") in newly_synced()

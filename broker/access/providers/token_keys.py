@@ -84,11 +84,12 @@ class TokenKeysProvider:
     def _keys(self) -> tuple[list[Key], InvalidArgument | None]:
         """Return the readable token keys and an error.
 
-        The error is None if all keys could be read.
+        The error is None if all keys could be read. Raises InvalidArgument if the folder cannot be
+        listed.
         """
         if self._fixed is not None:
             return [self._fixed], None
-        paths = self._key_files() if self._path.is_dir() else [self._path]
+        paths = self._key_files()
         self._files = {
             path: self._files.get(path) or ReloadedFile(path, lambda one: self._read(str(one)))
             for path in paths
@@ -113,7 +114,13 @@ class TokenKeysProvider:
 
     def _key_files(self) -> list[Path]:
         """List the key files, skipping the hidden files of Kubernetes and editors."""
-        paths = {path for path in self._path.glob("[!.]*") if not path.is_dir()}
+        try:
+            listed = [*self._path.iterdir()]
+        except FileNotFoundError, NotADirectoryError:
+            return [self._path]
+        except OSError as error:
+            raise InvalidArgument(f"cannot read {self._path}: {error.strerror}") from error
+        paths = {path for path in listed if not (path.name.startswith(".") or path.is_dir())}
         misnamed = {path for path in paths if path.suffix.lower() not in SUFFIXES}
         for path in sorted(misnamed - self._misnamed):
             _log.error("%s %s", path, _MISNAMED)

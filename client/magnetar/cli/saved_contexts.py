@@ -18,7 +18,8 @@ import typer
 from magnetar.authentication import PASSWORD_FILE_VARIABLE, PASSWORD_VARIABLE, VARIABLES
 from magnetar.cli.parsing.option_sources import source_of
 from magnetar.errors import InvalidArgument
-from magnetar.runtime.small_files import text_of
+from magnetar.runtime.file_sync import make_folder, sync_folder
+from magnetar.runtime.small_files import create_durably, is_present, text_of
 
 FILE_VARIABLE: Final = "MAGNETAR_CONTEXTS_FILE"
 URL_VARIABLE: Final = "MAGNETAR_SERVICE_URL"
@@ -49,8 +50,13 @@ class SavedContexts:
     def read(cls) -> Self:
         """Read the file. A missing file has no contexts."""
         path = contexts_path()
-        if not os.path.exists(path):
+        try:
+            if not is_present(path):
+                return cls()
+        except PermissionError:  # the home of another user, where `write` fails too
             return cls()
+        except OSError as error:
+            raise InvalidArgument(f"cannot read {path}: {error.strerror}") from error
         try:
             stored = json.loads(text_of(path))
         except json.JSONDecodeError as error:
@@ -67,13 +73,14 @@ class SavedContexts:
     def write(self) -> None:
         """Write the contexts file atomically. Only the file's owner can read it."""
         path = contexts_path().resolve()
+        text = json.dumps({"version": VERSION, **asdict(self)}, indent=2) + "\n"
         try:
-            path.parent.mkdir(0o700, parents=True, exist_ok=True)
+            make_folder(path.parent, 0o700)
             with tempfile.TemporaryDirectory(dir=path.parent) as folder:
                 new = Path(folder, path.name)
-                new.touch(0o600)
-                new.write_text(json.dumps({"version": VERSION, **asdict(self)}, indent=2) + "\n")
+                create_durably(new, text.encode())
                 new.replace(path)
+            sync_folder(path.parent)
         except OSError as error:
             raise InvalidArgument(f"cannot write {path}: {error.strerror}") from error
 

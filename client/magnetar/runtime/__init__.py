@@ -10,7 +10,7 @@ simulator can pass deterministic ones. The servers' real sockets and disks are i
 - `disk`: the `Disk` interface.
 - `allocator`: keeps freed memory for the next large frames.
 - `file_sync`: makes files and folders durable.
-- `small_files`: reads the files that hold settings, keys and credentials.
+- `small_files`: finds, reads and creates the files that hold settings, keys and credentials.
 - `openid`: HTTP requests to an identity provider.
 """
 

@@ -1,11 +1,43 @@
-"""Reads small, hand-edited files: settings, keys and credentials."""
+"""Finds, reads and creates small files, such as settings, keys and credentials."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, StorageError
+from magnetar.runtime.file_sync import sync_file, sync_folder
+
+
+def is_present(path: Path) -> bool:
+    """Return whether a file or folder exists. Raises OSError if that is unknown.
+
+    `Path.exists`, `is_dir`, `is_file` and `glob` take every error for an absence.
+    """
+    try:
+        path.stat()
+    except FileNotFoundError, NotADirectoryError:
+        return False
+    return True
+
+
+def unreadable(file: Path | str, error: OSError, last_resort: str) -> StorageError:
+    """Return the error for a file without which a server does not start."""
+    return StorageError(
+        f"cannot read {file}: {error.strerror}; check the disk and the permissions, and start"
+        f" again. If it stays unreadable, {last_resort}"
+    )
+
+
+def create_durably(path: Path, content: bytes, mode: int = 0o600) -> None:
+    """Create a file, and sync it and its folder. Raises OSError, also if the file exists."""
+    with open(path, "xb", opener=partial(os.open, mode=mode)) as file:
+        file.write(content)
+        file.flush()
+        sync_file(file.fileno())
+    sync_folder(path.parent)
 
 
 def text_of(path: Path, max_mib: int | None = None) -> str:

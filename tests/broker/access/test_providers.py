@@ -48,6 +48,7 @@ from tests.broker.tls_clients import get as tls_get
 from tests.certificates import Authority
 from tests.identity_provider import AUDIENCE, IdentityProvider, SkippingClock
 from tests.support.cluster import InProcessCluster
+from tests.support.file_faults import IO_ERROR, unreadable
 
 MANUAL = Path(__file__).parents[3] / "docs/operating/access_control.md"
 
@@ -127,6 +128,19 @@ async def test_an_unreadable_file_keeps_no_removed_key_valid(
 
     with pytest.raises(Unauthorized, match="was removed"):
         await provider.identify(token)
+
+
+async def test_an_unreadable_folder_of_keys_is_an_outage(tmp_path: Path) -> None:
+    (tmp_path / "cluster.key").write_bytes(KEY.material)
+    token = Credentials(KEY.sign({"sub": "app"}))
+    provider = TokenKeysProvider(
+        AccessSettings(token_key=str(tmp_path)), WritingClock(lambda: None)
+    )
+
+    with unreadable(tmp_path), pytest.raises(InvalidArgument, match=IO_ERROR):
+        await provider.identify(token)
+
+    assert await provider.identify(token)
 
 
 async def test_a_key_that_is_written_again_refuses_nobody(tmp_path: Path) -> None:

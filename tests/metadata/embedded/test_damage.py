@@ -7,7 +7,8 @@ import pytest
 from magnetar.errors import CorruptRecord
 from metadata.embedded.rocks_backend import RocksBackend
 from metadata.embedded.store import Batch
-from metadata.rocks import CONFIRMED
+from metadata.rocks import CONFIRMED, RocksFolder
+from tests.support.file_faults import IO_ERROR, recorded_syncs, unreadable
 
 NODES = 5
 
@@ -115,3 +116,37 @@ async def test_an_operator_can_give_up_what_follows_the_damage(killed):
     (folder / CONFIRMED).write_bytes(b"")
 
     assert await nodes_in(folder) == 2
+
+
+async def test_an_unreadable_count_of_changes_does_not_excuse_a_short_log(killed):
+    folder, log, _ = killed
+    log.write_bytes(log.read_bytes()[:100])
+    before = files_of(folder)
+
+    with unreadable(folder / CONFIRMED), pytest.raises(CorruptRecord) as refusal:
+        RocksBackend(folder)
+
+    assert refusal.match(f"{IO_ERROR}.*{CONFIRMED}.*check the disk")
+    assert "gives up" not in str(refusal.value)
+    assert files_of(folder) == before
+
+
+def test_reopening_after_a_failed_write_drops_no_damaged_log(killed, tmp_path):
+    folder, log, _ = killed
+    log.write_bytes(flipped(log.read_bytes(), log.read_bytes().index(b"node-1")))
+    files = RocksFolder(reopened := tmp_path / "reopened", write_buffer_bytes=1 << 20)
+    files.close()
+    shutil.rmtree(reopened)
+    shutil.copytree(folder, reopened)  # after a failed write, closing flushes nothing
+
+    with pytest.raises(CorruptRecord, match="is damaged"):
+        files.reopen()
+
+    assert files_of(reopened) == files_of(folder)
+
+
+async def test_a_new_folder_is_synced_in_its_parent(tmp_path):
+    with recorded_syncs() as synced:
+        await nodes_in(tmp_path / "new")
+
+    assert tmp_path in synced

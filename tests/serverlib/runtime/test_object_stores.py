@@ -30,6 +30,7 @@ from serverlib.runtime.s3_keys import S3Keys
 from serverlib.runtime.s3_store import Bucket, S3Store
 from tests.memory_objects import MemoryObjects
 from tests.s3_server import KEYS
+from tests.support.file_faults import recorded_syncs
 
 pytestmark = pytest.mark.extended
 
@@ -413,6 +414,18 @@ async def test_the_root_can_be_a_link_but_a_listing_enters_none(tmp_path):
 
     assert await listed(store, "a") == {"a/b": 1, "a/c": 2}
     assert (outside / "file").read_bytes() == b"other"
+
+
+async def test_a_delete_is_synced_in_the_folder_that_remains(tmp_path):
+    store = FolderStore(tmp_path)
+    for key in ("a/b", "a/c"):
+        await put_bytes(store, key, b"x")
+
+    with recorded_syncs() as synced:
+        await store.delete("a/b")
+        await store.delete("a/c")
+
+    assert synced == [tmp_path / "a", tmp_path]
 
 
 async def test_a_put_that_is_cancelled_while_it_creates_its_file_keeps_none(tmp_path, monkeypatch):

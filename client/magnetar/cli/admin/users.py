@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import json
-import os
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
-from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -20,7 +18,7 @@ from magnetar.cli.new_password import read_password
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, report_result, table
 from magnetar.errors import InvalidArgument, ResourceExists
-from magnetar.runtime.small_files import text_of
+from magnetar.runtime.small_files import create_durably, text_of
 
 MAX_CONCURRENT_IMPORTS: Final = 16
 
@@ -286,8 +284,7 @@ def export_users(
     with administration(url) as admin:
         users = admin.users.export(tenant=tenant)
     try:
-        with open(file, "x", encoding="utf-8", opener=partial(os.open, mode=0o600)) as opened:
-            json.dump({"users": [*map(asdict, users)]}, opened, indent=1)
+        create_durably(file, json.dumps({"users": [*map(asdict, users)]}, indent=1).encode())
     except OSError as error:
         raise InvalidArgument(f"cannot create {file}: {error.strerror}; name a new file") from None
     report_result(output, f"exported: {len(users):,}", exported=len(users))

@@ -9,7 +9,8 @@ from typing import Final
 
 from magnetar.cli.from_kafka.comparison import Checkpoint, Compared
 from magnetar.errors import InvalidArgument
-from magnetar.runtime.small_files import text_of
+from magnetar.runtime.file_sync import sync_folder
+from magnetar.runtime.small_files import create_durably, text_of
 
 _FORMAT: Final = "magnetar-from-kafka-1"
 
@@ -55,7 +56,9 @@ def write_state(file: Path | None, state: dict[str, Compared]) -> None:
     }
     temporary = file.with_name(f"{file.name}.partial")
     try:
-        temporary.write_text(json.dumps({_FORMAT: partitions}))
+        temporary.unlink(missing_ok=True)
+        create_durably(temporary, json.dumps({_FORMAT: partitions}).encode(), 0o666)
         temporary.replace(file)
+        sync_folder(file.parent)
     except OSError as error:
         raise InvalidArgument(f"cannot write {file}: {error.strerror}") from None

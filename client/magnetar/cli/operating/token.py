@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 import sys
 import time
@@ -19,6 +18,7 @@ from magnetar.cli.server_packages import require_libraries
 from magnetar.errors import InvalidArgument
 from magnetar.identity import token_id
 from magnetar.quantity import span_ms
+from magnetar.runtime.small_files import create_durably
 
 SECRET_MODE: Final = 0o600
 
@@ -175,8 +175,7 @@ def _write(path: Path, content: bytes, mode: int) -> None:
     invalid.
     """
     try:
-        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-            file.write(content)
+        create_durably(path, content, mode)
     except FileExistsError:
         raise InvalidArgument(f"{path} already exists; choose another file name") from None
     except OSError as error:

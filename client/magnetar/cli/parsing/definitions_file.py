@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import json
-import os
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument
+from magnetar.runtime.small_files import create_durably
 
 MAX_FILE_BYTES: Final = 64 << 20
 
@@ -50,7 +49,6 @@ def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 def write_document(file: Path, document: dict[str, Any]) -> None:
     """Create a file that only its owner can read. Raises InvalidArgument if it exists."""
     try:
-        with open(file, "x", encoding="utf-8", opener=partial(os.open, mode=0o600)) as opened:
-            json.dump(document, opened, indent=1, ensure_ascii=False)
+        create_durably(file, json.dumps(document, indent=1, ensure_ascii=False).encode())
     except OSError as error:
         raise InvalidArgument(f"cannot create {file}: {error.strerror}; name a new file") from None
