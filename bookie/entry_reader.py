@@ -117,6 +117,13 @@ class EntryReader:
                     status = Status.NO_ENTRY if loss_accepted else Status.DAMAGED
                     if not entries:
                         self.note_damage(ledger.ledger_id, request.first_entry_id, str(error))
+                    if loss_accepted and not entries:
+                        _log.error(
+                            "giving up entries %d to %d of ledger %d, because of --accept-loss",
+                            request.first_entry_id,
+                            ledger.last_entry,
+                            ledger.ledger_id,
+                        )
         if entries:
             self._counters.entries_read += len(entries)
             self._counters.read_bytes += sum(len(entry.body) for entry in entries)

@@ -189,16 +189,18 @@ class LedgerTable:
     ) -> EntryId:
         """Return the last add confirmed (LAC) that is stored with the entry `last`.
 
-        Return -1 if the entry is unreadable. That is safe, because a bookie may always report a LAC
-        that is too low. `headers` has the records that were read already.
+        If that entry is unreadable, try ever earlier ones. A bookie may always report a LAC that is
+        too low, but recovery would then stop at any damage before it. `headers` has the records
+        that were read already.
         """
-        try:
-            for location in self._index.locate(ledger_id, last, 1, 0):
-                header = headers.get(location) or self._files.read_now(location)[0]
-                require_entry(header, ledger_id, last)
-                return header.last_add_confirmed
-        except CorruptRecord:
-            pass
+        distance = 0
+        while (entry_id := EntryId(last - distance)) >= 0:
+            with suppress(CorruptRecord):
+                for location in self._index.locate(ledger_id, entry_id, 1, 0):
+                    header = headers.get(location) or self._files.read_now(location)[0]
+                    require_entry(header, ledger_id, entry_id)
+                    return header.last_add_confirmed
+            distance = 2 * distance + 1
         return NO_ENTRY_ID
 
     def _evict(self) -> None:

@@ -243,7 +243,7 @@ class BookieNode:
             await self.damage.check_again()
         if self.damage.found() != self._damage_announced:
             self._announce_soon()
-        if self.storage.states.node_state.in_limbo and await self.storage.unread.can_read_one():
+        if await self.storage.unread.can_read_one():
             _log.warning("a read error has passed; restarting this bookie to replay that part")
             await self._restart()
 

@@ -35,6 +35,7 @@ class Replay(LogPass):
         """`is_handled` tells the damage before the mark that an earlier start has dealt with."""
         super().__init__(files, index, ReplayOutcome(reported_mark=reported_mark))
         self._is_handled = is_handled
+        self._has_skipped_damage = False
 
     async def run(self, *, only_copy: bool = False) -> ReplayOutcome:
         """Index the log up to the last position known to be synced, and return the findings.
@@ -84,7 +85,9 @@ class Replay(LogPass):
     def _note(self, damage: Damage, *, was_synced: bool) -> None:
         end = LogPosition(damage.start.file_id, damage.end)
         is_finished = is_run(end.file_id) or end <= self._outcome.mark
-        if not (is_finished and self._is_handled(damage)):
+        if is_finished and self._is_handled(damage):
+            self._has_skipped_damage |= bool(damage.unreadable)
+        else:
             super()._note(damage, was_synced=was_synced)
 
     def _classify_files(self) -> None:
@@ -94,9 +97,9 @@ class Replay(LogPass):
         outcome.lost_files = sorted(listed - present)
         for file_id in outcome.lost_files:
             _log.error("log file %s is missing", file_name(file_id))
-        if not outcome.limbo:
-            # An unlisted file was being deleted, or is an unfinished run. In limbo the newest file
-            # list may be lost, so unlisted files are kept.
+        if not (outcome.limbo or self._has_skipped_damage):
+            # An unlisted file was being deleted, or is an unfinished run. After damage the newest
+            # file list may be lost, so unlisted files are kept.
             outcome.leftovers = sorted({*outcome.leftovers, *(present - listed)})
         self._files.listed = present - set(outcome.leftovers)
 

@@ -40,7 +40,7 @@ from bookie.limits import BookieLimits
 from bookie.log import Log, files_record
 from bookie.log_files import LogFiles, file_name
 from bookie.log_pass import ReplayOutcome
-from bookie.log_record import PENDING
+from bookie.log_record import PENDING, LogRecord
 from bookie.loss import handle_loss
 from bookie.memory import LEDGER_BYTES, RECORD_BYTES, MemoryShares, ReadMemory, ReadPool
 from bookie.pending import PendingRecords
@@ -157,13 +157,18 @@ class BookieStorage:
         for record in outcome.carried:
             if record.kind == RecordKind.NODE_STATE:
                 node_state = node_state.merged(NodeState.decode(record.body))
-        node_state = await self.unread.read_again(self.index, outcome, node_state)
-        self.unread.add(outcome, node_state)
-        carried = list(outcome.carried)
+        # These are in the first commit, after which the log counts as complete again.
+        loss_records = []
+        if (recalled := self.unread.recall(node_state)) != node_state:
+            node_state = recalled
+            loss_records.append(LogRecord.control(RecordKind.NODE_STATE, recalled.encode()))
         if outcome.limbo:
+            self.unread.add(outcome, node_state)
             node_state, loss_record = handle_loss(outcome, node_state, only_copy=only_copy)
-            # In the first commit, after which the log counts as complete again.
-            carried.insert(0, loss_record)
+            loss_records.append(loss_record)
+        await self.unread.save()
+        node_state = await self.unread.read_again(self.index, outcome, node_state)
+        carried = [*loss_records, *outcome.carried]
         self._table.set_node_state(node_state)
         log = self.pending.log = Log(
             self.files,

@@ -35,7 +35,6 @@ class UnreadPart:
     pages: tuple[Unreadable, ...]
     logs: tuple[FileId, ...]
     """The log files from the first one with an error on."""
-    start: LogPosition
     mark: LogPosition
     keeps_tail: bool
     reported_mark: LogPosition
@@ -49,9 +48,11 @@ class UnreadPart:
 
     def contains(self, damage: Damage) -> bool:
         """Return whether the damage is in the tail that was kept, or has only these errors."""
-        if self.keeps_tail and damage.start.file_id in self.logs and damage.start >= self.mark:
-            return True
-        return bool(damage.unreadable) and all(map(self._has_failed, damage.unreadable))
+        has_these_errors = damage.unreadable and all(map(self._has_failed, damage.unreadable))
+        return bool(has_these_errors) or self.has_in_tail(damage)
+
+    def has_in_tail(self, damage: Damage) -> bool:
+        return self.keeps_tail and damage.start.file_id in self.logs and damage.start >= self.mark
 
     def _has_failed(self, pages: Unreadable) -> bool:
         return any(
@@ -61,12 +62,18 @@ class UnreadPart:
 
 
 class UnreadParts:
-    """The unread parts of one bookie's log."""
+    """The unread parts of one bookie's log.
+
+    A start calls `load`, `recall`, `add`, `save` and `read_again`, writes its first commits, and
+    calls `save` again.
+    """
 
     def __init__(self, files: LogFiles) -> None:
         self._files = files
         self._parts: list[UnreadPart] = []
         self._saved: list[UnreadPart] = []
+        self._obstacles: dict[tuple[Unreadable, ...], list[Unreadable]] = {}
+        """By the pages of a part, the other pages at which its second pass has failed."""
 
     def load(self) -> None:
         try:
@@ -80,7 +87,6 @@ class UnreadParts:
         self._parts = [*self._saved]
 
     async def save(self) -> None:
-        """Store the changes. Call this once the log has the limbo and the carried records."""
         if self._parts != self._saved:
             if self._parts:
                 await self._files.disk.replace(UNREAD_NAME, encode_parts(self._parts))
@@ -90,11 +96,19 @@ class UnreadParts:
 
     @property
     def pages(self) -> list[Unreadable]:
-        """The pages that are still unread."""
-        return [pages for part in self._parts for pages in self._present(part)]
+        """The pages that are still unread, and those that keep them from being replayed."""
+        return sorted({pages for part in self._parts for pages in self._to_probe(part)})
 
     def contains(self, damage: Damage) -> bool:
         return any(part.contains(damage) for part in self._parts)
+
+    def recall(self, state: NodeState) -> NodeState:
+        """Return the state with the limbo of each part, whose record may be unwritten or unread."""
+        epoch = max((part.limbo_epoch for part in self._parts), default=0)
+        if epoch <= state.limbo_epoch:
+            return state
+        places = (LogPosition(pages.file_id, pages.start) for pages in self.pages)
+        return replace(state.entered_limbo(tuple(places)), limbo_epoch=epoch)
 
     def add(self, outcome: ReplayOutcome, before: NodeState) -> None:
         """Note the replay's read errors. `before` is the bookie's state without their limbo."""
@@ -107,15 +121,13 @@ class UnreadParts:
         ends_limbo = 0 if has_other_cause else before.limbo_epoch + 1
         if before.in_limbo:
             self._replace_limbo(before.limbo_epoch, ends_limbo)
+        is_short = outcome.end < outcome.reported_mark
         part = UnreadPart(
             pages=pages,
             logs=tuple(sorted(x for x in self._files.listed if x >= first and not is_run(x))),
-            start=max(outcome.start, LogPosition(first, 0)),
             mark=outcome.mark,
             keeps_tail=outcome.keeps_tail,
-            reported_mark=outcome.reported_mark
-            if outcome.end < outcome.reported_mark
-            else LOG_START,
+            reported_mark=outcome.reported_mark if is_short else LOG_START,
             lost_files=tuple(outcome.lost_files),
             limbo_epoch=before.limbo_epoch + 1,
             ends_limbo=ends_limbo,
@@ -137,31 +149,35 @@ class UnreadParts:
                 del self._parts[number]
                 self._replace_limbo(part.ends_limbo, 0)
             elif await self._is_readable(part):
-                second = _SecondPass(self._files, index, part, outcome.mark)
+                second = _SecondPass(self._files, index, part, self._saved, outcome.mark)
                 if (found := await second.run()).unread:
+                    self._obstacles[part.pages] = [x for y in found.unread for x in y.unreadable]
                     continue
                 index.flush()  # no later replay would find these records
                 del self._parts[number]
+                state = self._after_reading(state, part, found, second.found_everything())
                 self._files.listed -= set(found.leftovers)
                 outcome.carried[:0] = found.carried
                 outcome.cuts += found.cuts
                 outcome.leftovers += found.leftovers
-                state = self._after_reading(state, part, is_whole=second.found_everything())
                 # After the carried records, because a crash may keep only the first ones.
                 outcome.carried.append(LogRecord.control(RecordKind.NODE_STATE, state.encode()))
         return state
 
-    def _after_reading(self, state: NodeState, part: UnreadPart, *, is_whole: bool) -> NodeState:
+    def _after_reading(
+        self, state: NodeState, part: UnreadPart, found: ReplayOutcome, is_whole: bool
+    ) -> NodeState:
         files = {pages.file_id for pages in part.pages} - {pages.file_id for pages in self.pages}
         damage = tuple(place for place in state.known_damage if place.file_id not in files)
-        state = replace(state, known_damage=damage, version=state.version + 1)
+        version = max(state.version, found.node_state.version) + 1
+        state = replace(state, known_damage=damage, version=version)
         _log.warning("a part of the log can be read again, and its entries are served")
         epoch = state.limbo_epoch
         if not is_whole:
             self._replace_limbo(part.ends_limbo, 0)
         elif state.in_limbo and part.ends_limbo == epoch and not self._waits_for_parts(epoch):
             _log.warning("the log is whole, so this bookie's limbo has ended")
-            return state.accepted()
+            return replace(state.accepted(), limbo_epoch=max(epoch, found.node_state.limbo_epoch))
         return state
 
     def _waits_for_parts(self, limbo_epoch: int) -> bool:
@@ -173,24 +189,38 @@ class UnreadParts:
                 self._parts[number] = replace(part, ends_limbo=new_epoch)
 
     def _present(self, part: UnreadPart) -> list[Unreadable]:
-        return [pages for pages in part.pages if pages.file_id in self._files.listed]
+        return [pages for pages in part.pages if pages.file_id in self._files]
+
+    def _to_probe(self, part: UnreadPart) -> list[Unreadable]:
+        others = self._obstacles.get(part.pages, [])
+        return [pages for pages in (*part.pages, *others) if pages.file_id in self._files.listed]
 
     async def _is_readable(self, part: UnreadPart) -> bool:
-        for file_id, start, end, _ in self._present(part):
+        for file_id, start, end, _ in self._to_probe(part):
             if not await self._files.can_read(file_id, start, end):
                 return False
         return True
 
 
 class _SecondPass(LogPass):
-    """The pass over a part that has become readable. The index's newer content stays."""
+    """The pass over a part that has become readable. The index's newer content stays.
 
-    def __init__(self, files: LogFiles, index: Index, part: UnreadPart, mark: LogPosition) -> None:
+    It reads whole files, because an index that was rebuilt meanwhile lacks all that the pages hid.
+    """
+
+    def __init__(
+        self,
+        files: LogFiles,
+        index: Index,
+        part: UnreadPart,
+        parts: Sequence[UnreadPart],
+        mark: LogPosition,
+    ) -> None:
         """`mark` is that of this start's replay, which has seen the part too after a crash."""
         mark = max(mark, part.mark) if mark.file_id in part.logs else part.mark
-        outcome = ReplayOutcome(start=part.start, mark=mark, reported_mark=part.reported_mark)
-        super().__init__(files, index, outcome)
+        super().__init__(files, index, ReplayOutcome(mark=mark, reported_mark=part.reported_mark))
         self._part = part
+        self._earlier = [other for other in parts if other.limbo_epoch < part.limbo_epoch]
 
     async def run(self) -> ReplayOutcome:
         outcome, listed = self._outcome, self._files.listed
@@ -211,16 +241,21 @@ class _SecondPass(LogPass):
 
     def found_everything(self) -> bool:
         """Return whether the first replay would have found no loss, but for the errors."""
-        outcome, part, listed = self._outcome, self._part, self._files.listed
+        outcome, part, files = self._outcome, self._part, self._files
         if part.lost_files:
-            has_newest_list = self._listed is not None and listed.issuperset(part.logs)
+            has_newest_list = self._listed is not None and files.listed.issuperset(part.logs)
             if not has_newest_list or set(part.lost_files) & set(self._listed or ()):
                 return False
-        return (
-            not outcome.limbo
-            and all(pages.file_id in listed for pages in part.pages)
-            and outcome.node_state.limbo_epoch < part.limbo_epoch  # the part may hide a limbo
-        )
+        state = outcome.node_state
+        has_hidden_limbo = state.in_limbo and state.limbo_epoch >= part.limbo_epoch
+        # A file that is there but no longer listed was read by another pass of this start.
+        has_all_files = all(pages.file_id in files for pages in part.pages)
+        return has_all_files and not (outcome.limbo or has_hidden_limbo)
+
+    def _note(self, damage: Damage, *, was_synced: bool) -> None:
+        """Leave the torn end of an earlier part's tail to the pass over that part."""
+        if damage.unreadable or not any(other.has_in_tail(damage) for other in self._earlier):
+            super()._note(damage, was_synced=was_synced)
 
     def _entries_to_index(self, record: FoundRecord) -> Sequence[int]:
         return self._not_indexed(record)
@@ -237,7 +272,6 @@ def decode_parts(content: bytes) -> list[UnreadPart]:
         UnreadPart(
             pages=tuple(Unreadable(*pages) for pages in part["pages"]),
             logs=tuple(part["logs"]),
-            start=LogPosition(*part["start"]),
             mark=LogPosition(*part["mark"]),
             keeps_tail=part["keeps_tail"],
             reported_mark=LogPosition(*part["reported_mark"]),

@@ -48,12 +48,10 @@ SYSTEM_CALLS: Final[FileCalls] = _SystemCalls()
 
 
 def create_file(calls: FileCalls, path: Path) -> None:
-    """Create an empty file. After any error but FileExistsError, there is none."""
+    """Create an empty file, which must not exist."""
+    calls.write_synced(path, b"", 0o644, is_new=True)
     try:
-        calls.write_synced(path, b"", 0o644, is_new=True)
         calls.sync_folder(path.parent)
-    except FileExistsError:
-        raise
     except OSError:
         calls.remove(path)
         raise

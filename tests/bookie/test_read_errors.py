@@ -5,6 +5,7 @@ import dataclasses
 import random
 import shutil
 from contextlib import closing
+from unittest import mock
 
 import pytest
 
@@ -138,6 +139,79 @@ async def test_R29_a_limbo_after_the_errors_of_two_starts_ends_when_both_have_pa
         assert [len(await it.bodies(0, 5, ledger=ledger)) for ledger in (LEDGER, OTHER)] == [3, 3]
 
 
+async def test_R29_an_index_that_is_rebuilt_during_the_error_gets_the_whole_page_back():
+    async with harness(NO_CACHE) as it:
+        await write(it, range(10))
+        await it.indexed()
+        it.index.flush()
+        await write(it, range(10, 20))
+        it.disk.bad_sectors.append(place_of(it, 9))
+        for kept_batches in (0, -1):
+            await it.crash(kept_batches=kept_batches)
+
+        it.disk.bad_sectors.clear()
+        await it.crash()
+
+        assert await served(it) == {*range(20)} and not in_limbo(it)
+
+
+@pytest.mark.parametrize("is_in_limbo", [False, True])
+async def test_R29_a_limbo_ends_although_its_error_hid_the_first_commit_of_a_start(is_in_limbo):
+    async with harness(NO_CACHE) as it:
+        await write(it)
+        it.disk.bad_sectors += [place_of(it, 20)] * is_in_limbo
+        await it.crash(kept_batches=0)
+        it.disk.bad_sectors.append((file_name(it.storage.log.active_file_id), 0))
+        await it.crash(kept_batches=-1)
+
+        it.disk.bad_sectors.clear()
+        await it.crash()
+
+        assert await served(it) == {*range(COUNT)} and not in_limbo(it)
+
+
+@pytest.mark.parametrize("step", ["bookie.log.Log.begin", "bookie.log.Log.unpin"])
+@pytest.mark.parametrize("bad", [20, COUNT - 1])
+async def test_R29_a_crash_during_the_start_neither_forgets_the_limbo_nor_makes_it_last(step, bad):
+    async with harness(NO_CACHE) as it:
+        await write(it)
+        it.disk.bad_sectors.append(place_of(it, bad))
+        with mock.patch(step, side_effect=RuntimeError("power cut")), pytest.raises(RuntimeError):
+            await it.crash(kept_batches=0)
+
+        await it.crash()
+        await assert_nothing_is_denied(it)
+        it.disk.bad_sectors.clear()
+        await it.crash()
+
+        assert await served(it) == {*range(COUNT)} and not in_limbo(it)
+
+
+async def test_a_part_does_not_count_as_readable_while_another_page_stops_its_replay():
+    async with harness(NO_CACHE) as it:
+        await write(it)
+        it.disk.bad_sectors.append(place_of(it, 20))
+        await it.crash(kept_batches=0)
+
+        it.disk.bad_sectors[:] = [place_of(it, 40)]
+        await it.crash()
+
+        assert in_limbo(it) and not await it.storage.unread.can_read_one()
+        it.disk.bad_sectors.clear()
+        assert await it.storage.unread.can_read_one()
+
+
+async def test_recovery_starts_behind_earlier_damage_although_the_last_entry_is_unreadable():
+    async with harness(NO_CACHE) as it:
+        await write(it)
+        await it.indexed()
+        it.disk.rot(*place_of(it, COUNT - 1))
+
+        await it.crash()
+
+        assert (await it.read_lac()).last_add_confirmed == COUNT - 3
+
+
 @pytest.mark.parametrize("other_loss", ["changed byte", "restore", "earlier limbo"])
 async def test_R29_reading_again_ends_no_limbo_that_has_another_cause(other_loss):
     async with harness(NO_CACHE) as it:
@@ -264,7 +338,6 @@ def test_the_stored_form_of_unread_parts():
     part = UnreadPart(
         pages=(Unreadable(first, 4096, 8192, "[Errno 5] Input/output error"),),
         logs=(first, second),
-        start=LogPosition(first, 32),
         mark=LogPosition(second, 100),
         keeps_tail=True,
         reported_mark=LogPosition(second, 200),
@@ -275,7 +348,7 @@ def test_the_stored_form_of_unread_parts():
     golden = (
         b'{"parts":[{"ends_limbo":2,"keeps_tail":true,"limbo_epoch":1,"logs":[2,4],"lost_files":'
         b'[3],"mark":[4,100],"pages":[[2,4096,8192,"[Errno 5] Input/output error"]],"reported_ma'
-        b'rk":[4,200],"start":[2,32]}],"v":1,"crc32c":2569191942}'
+        b'rk":[4,200]}],"v":1,"crc32c":2244758143}'
     )
 
     assert (encode_parts([part]), decode_parts(golden)) == (golden, [part])

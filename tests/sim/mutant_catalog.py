@@ -357,7 +357,7 @@ CATALOG: tuple[Mutant, ...] = (
         (
             "serverlib/runtime/folder_changes.py",
             "        calls.sync_folder(path.parent)\n    except",
-            "    except",
+            "        pass\n    except",
         ),
         workload="log",
     ),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from broker.service.doctor.findings import CRITICAL, WARNING, Code, magnetar, short_name
 from magnetar.admin.inspection_values import Finding
@@ -13,10 +13,18 @@ from metadata.bookies import ANY_LEDGER, BookieDamage, BookieRegistration
 FEWER_COPIES: Final = "its messages have one copy fewer"
 
 
+class DamagedLedger(NamedTuple):
+    """What the metadata says about a ledger with damaged entries."""
+
+    topic: str = ""
+    is_state_ledger: bool = False
+    last_entry: int | None = None
+    """Its last entry, if it is closed."""
+
+
 def of_disk(
-    bookie: BookieRegistration, topics: Mapping[LedgerId, str], *, is_only_bookie: bool
+    bookie: BookieRegistration, ledgers: Mapping[LedgerId, DamagedLedger], *, is_only_bookie: bool
 ) -> Iterator[Finding]:
-    """`topics` has the topics of the damaged ledgers, as far as they are known."""
     name = f"bookie {bookie.bookie_id}"
     if bookie.limbo and is_only_bookie:
         yield Finding(
@@ -37,8 +45,9 @@ def of_disk(
             magnetar("fsck --repair"),
         )
     for damage in bookie.damage:
-        topic = topics.get(damage.ledger_id, "")
-        problem = f"{name} {_what(damage, topic)}: {damage.cause}"
+        ledger = ledgers.get(damage.ledger_id, DamagedLedger())
+        problem = f"{name} {_what(damage, ledger)}: {damage.cause}"
+        content = "subscriptions and acknowledgements" if ledger.is_state_ledger else "messages"
         if not is_only_bookie:
             remedy = "check its disk; it replaces the damaged entries with other copies by itself"
             command = magnetar("fsck --repair")
@@ -46,23 +55,30 @@ def of_disk(
         elif damage.ledger_id == ANY_LEDGER:
             effect = "the messages that were stored there are missing"
             yield Finding(WARNING, Code.BOOKIE_DAMAGED, problem, effect, "check the disk")
+        elif ledger.last_entry is not None and damage.first_entry > ledger.last_entry:
+            effect = f"the ledger was closed without these entries, so their {content} are lost"
+            yield Finding(
+                WARNING, Code.BOOKIE_DAMAGED, problem, effect, "check the disk", topic=ledger.topic
+            )
         else:
             yield Finding(
                 CRITICAL,
                 Code.BOOKIE_DAMAGED,
                 problem,
-                "there is no other copy, so consumers wait at these entries",
-                "check the disk; if the error lasts, restore the topic from a backup, or skip the"
-                " messages that its consumers' error names",
-                magnetar("doctor", short_name(topic)) if topic else "",
-                topic=topic,
+                f"there is no other copy of these {content}, so the topic's consumers wait",
+                "check the disk; if the error lasts, restore the topic from a backup, or give these"
+                f" {content} up: start the server once with --accept-loss if the topic does not"
+                " load, and skip what a consumer's error names",
+                magnetar("doctor", short_name(ledger.topic)) if ledger.topic else "",
+                topic=ledger.topic,
             )
 
 
-def _what(damage: BookieDamage, topic: str) -> str:
+def _what(damage: BookieDamage, ledger: DamagedLedger) -> str:
     if damage.ledger_id == ANY_LEDGER:
         return "may have lost entries"
     first, last = damage.first_entry, damage.last_entry
     entries = f"entry {first}" if first == last else f"entries {first} to {last}"
-    of_topic = f" of {short_name(topic)}" if topic else ""
-    return f"cannot serve {entries} in ledger {damage.ledger_id}{of_topic}"
+    kind = "state ledger" if ledger.is_state_ledger else "ledger"
+    of_topic = f" of {short_name(ledger.topic)}" if ledger.topic else ""
+    return f"cannot serve {entries} in {kind} {damage.ledger_id}{of_topic}"

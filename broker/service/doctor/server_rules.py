@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from broker.service.doctor.disk_rules import FEWER_COPIES, of_disk
+from broker.service.doctor.disk_rules import FEWER_COPIES, DamagedLedger, of_disk
 from broker.service.doctor.findings import (
     CRITICAL,
     LAGGING_S,
@@ -71,8 +71,8 @@ class Servers:
     """What the bookies last reported, including the addresses of those that are down."""
     down_for_s: Mapping[BookieId, float] = field(default_factory=dict)
     """How long each bookie has been down, where that is known."""
-    damaged_topics: Mapping[LedgerId, str] = field(default_factory=dict)
-    """The topics of the ledgers that bookies report as damaged, if the caller may see them."""
+    damaged_ledgers: Mapping[LedgerId, DamagedLedger] = field(default_factory=dict)
+    """The ledgers that bookies report as damaged, if the caller may see their topics."""
 
 
 def of_servers(servers: Servers) -> Iterator[Finding]:
@@ -112,7 +112,7 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
         yield from _of_bookie(bookie, roster, servers.marks.get(bookie))
     is_only_bookie = len(servers.bookies) == 1
     for running in roster.running.values():
-        yield from of_disk(running, servers.damaged_topics, is_only_bookie=is_only_bookie)
+        yield from of_disk(running, servers.damaged_ledgers, is_only_bookie=is_only_bookie)
 
 
 def _of_releases(

@@ -2,6 +2,7 @@
 
 import pytest
 
+from broker.service.doctor.disk_rules import DamagedLedger, of_disk
 from broker.service.doctor.findings import Code
 from broker.service.doctor.server_rules import Servers, metadata_unavailable, of_brokers, of_servers
 from broker.service.monitoring.departures import Departure
@@ -69,9 +70,9 @@ def test_the_damage_that_a_bookie_reports_is_named_with_its_topic_and_cause(book
     damage = (BookieDamage("log-1 cannot be read"), BookieDamage("an I/O error", 7, 40, 44))
     registration = BookieRegistration("b1", Address("127.0.0.1", 1), None, damage=damage)
     roster = Roster({"b1": decode_bookie(encode_bookie(registration, 1))})
-    topics = {7: "persistent://shop/eu/orders"}
+    ledgers = {7: DamagedLedger("persistent://shop/eu/orders")}
 
-    findings = of_servers(Servers([], bookies, roster, None, 0, damaged_topics=topics))
+    findings = of_servers(Servers([], bookies, roster, None, 0, damaged_ledgers=ledgers))
 
     assert [(one.severity, one.problem) for one in findings if one.code == "bookie_damaged"] == [
         ("warning", "bookie b1 may have lost entries: log-1 cannot be read"),
@@ -80,3 +81,17 @@ def test_the_damage_that_a_bookie_reports_is_named_with_its_topic_and_cause(book
             "bookie b1 cannot serve entries 40 to 44 in ledger 7 of shop/eu/orders: an I/O error",
         ),
     ]
+
+
+@pytest.mark.parametrize(("last_entry", "severity"), [(None, "critical"), (-1, "warning")])
+def test_a_damaged_state_ledger_is_named_before_and_after_its_entries_are_given_up(
+    last_entry, severity
+):
+    damage = (BookieDamage("an I/O error", 7, 0, 0),)
+    registration = BookieRegistration("b1", Address("127.0.0.1", 1), None, damage=damage)
+    ledgers = {7: DamagedLedger("persistent://public/default/t", True, last_entry)}
+
+    (finding,) = of_disk(registration, ledgers, is_only_bookie=True)
+
+    assert "entry 0 in state ledger 7 of t" in finding.problem
+    assert finding.severity == severity and "subscriptions" in finding.effect

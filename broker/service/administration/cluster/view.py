@@ -18,6 +18,7 @@ from broker.service.administration.operation import reads
 from broker.service.administration.other_brokers import BRIEF_TIMEOUT_S
 from broker.service.administration.routing import Owner, Routing, Silent
 from broker.service.broker import Broker
+from broker.service.doctor.disk_rules import DamagedLedger
 from broker.service.doctor.server_rules import OlderObjects, Servers
 from broker.service.monitoring.history import INTERVAL_MS, KEPT_MS, BrokerSample, sum_of_brokers
 from broker.service.monitoring.topic_history import OwnerHistory, SeriesKey
@@ -30,7 +31,7 @@ from magnetar.errors import LedgerNotFound, MetadataError, NotFound
 from magnetar.ids import BookieId, LedgerId
 from metadata.bookie_marks import marks_of
 from metadata.bookies import ANY_LEDGER, BookieRepository
-from metadata.ledgers import LedgerMetadata, LedgerRepository
+from metadata.ledgers import LedgerMetadata, LedgerRepository, LedgerState
 from metadata.original import OriginalRepository
 from metadata.partitioned_topics import (
     AnyTopicRecord,
@@ -218,14 +219,14 @@ class ClusterView:
         )
 
     @reads("cluster.get")
-    async def damaged_topics(self, servers: Servers) -> dict[LedgerId, str]:
+    async def damaged_ledgers(self, servers: Servers) -> dict[LedgerId, DamagedLedger]:
         """Search briefly for the topics of damaged ledgers, among those that the caller may see."""
         bookies = servers.roster.running.values()
         ledger_ids = {one.ledger_id for bookie in bookies for one in bookie.damage} - {ANY_LEDGER}
-        topics: dict[LedgerId, str] = {}
+        ledgers: dict[LedgerId, DamagedLedger] = {}
         if not ledger_ids:
-            return topics
-        with suppress(MetadataError, TimeoutError):
+            return ledgers
+        with suppress(MetadataError, LedgerNotFound, TimeoutError):
             async with asyncio.timeout(BRIEF_TIMEOUT_S):
                 async for record in all_topics(self._store, damaged={}):
                     if (own := ledger_ids.intersection(record.every_ledger)) and (
@@ -233,8 +234,14 @@ class ClusterView:
                             require_principal(), STATS, Resource.named(topic=record.name)
                         )
                     ):
-                        topics |= dict.fromkeys(own, record.name)
-        return topics
+                        for ledger_id in own:
+                            ledger, _ = await LedgerRepository(self._store).get(ledger_id)
+                            ledgers[ledger_id] = DamagedLedger(
+                                record.name,
+                                ledger_id in record.state_ledgers,
+                                ledger.last_entry if ledger.state is LedgerState.CLOSED else None,
+                            )
+        return ledgers
 
     async def _down_for_s(self, down: set[BookieId]) -> dict[BookieId, float]:
         events = await stored_events(self._store) if down else []

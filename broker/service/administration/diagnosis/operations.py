@@ -119,7 +119,7 @@ class Diagnosis:
             self._outdated_configs(topic, is_thorough),
             self._at_limits(topic, base),
         )
-        servers = replace(servers, damaged_topics=await self._cluster.damaged_topics(servers))
+        servers = replace(servers, damaged_ledgers=await self._cluster.damaged_ledgers(servers))
         found = [*self._of_servers(servers, silent), *of_named, *gaps, *outdated, *limited]
         of_features = [finding for report in reports for finding in report.findings]
         found += of_features

@@ -62,6 +62,11 @@ def erase(
     if done.copies:
         line("copies may remain in:")
         table(map(plain, done.copies), "")
+    elif topic:
+        line(
+            f"found no backup, peer or dead-letter topic that may have copies of {topic!r}; check"
+            " that name, or leave --topic out to list the copies of all topics"
+        )
     else:
         line("found no backup, peer or dead-letter topic that may have copies")
 
