@@ -1,7 +1,5 @@
 """Run the benchmarks of `bench.rows`."""
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Benchmarks of what a large backlog and many temporary queues cost a broker."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Final

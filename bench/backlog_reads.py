@@ -6,8 +6,6 @@ Each round has a new broker, which knows no slow bookie, and the timed drains al
 The backlogs named `old` have the stripes of release 0.4, with one entry each.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

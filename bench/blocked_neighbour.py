@@ -3,8 +3,6 @@
 The blocked tenant is `public`, because every protocol uses its namespace without a login.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 from collections.abc import Awaitable, Callable

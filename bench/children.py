@@ -1,7 +1,5 @@
 """Collects the figures that producer and consumer processes print."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from typing import Final

@@ -1,7 +1,5 @@
 """Benchmarks of the pause of a Kafka or Pulsar producer whose topic's owner is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import time

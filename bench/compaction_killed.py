@@ -1,7 +1,5 @@
 """A benchmark that kills the owner in the middle of a compaction, and checks the result."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

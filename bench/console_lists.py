@@ -4,8 +4,6 @@ The pages are requested while the devices are connected, and again after a resta
 when no topic is loaded. The exit status is 1 if a page is wrong, is too slow or loads a topic.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

@@ -1,7 +1,5 @@
 """Creates the queues, consumer groups and devices of `bench.console_lists` with raw clients."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Replication of 200 topics over a link of 20 Mbit/s with a round trip of 200 ms."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import statistics

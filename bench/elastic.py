@@ -4,8 +4,6 @@ The load is half the peak rate of the benchmark's largest cluster. Each benchmar
 cluster and ZooKeeper, and fails if a client raises an error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal

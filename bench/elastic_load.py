@@ -4,8 +4,6 @@
 producers stop at SIGTERM, and the consumers at the producers' last messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -4,8 +4,6 @@
 message begins with its number, so that the consumer can check what it received.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -1,7 +1,5 @@
 """Benchmarks of backlogs, acknowledgement holes and changing consumer groups."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

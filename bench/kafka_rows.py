@@ -1,7 +1,5 @@
 """Benchmarks of what an idle Kafka consumer, and short-lived Kafka producers, cost a broker."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import time

@@ -5,8 +5,6 @@
 The cluster has one broker, three bookies and ZooKeeper, with default settings. Every name is new.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -3,8 +3,6 @@
 `python -m bench.load saturate|paced|consume …` prints its figures as the last line, as JSON.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -4,8 +4,6 @@ python -m bench.loading takeover      the CPU time of a broker that takes 1,000 
 python -m bench.loading round-trips   the sequential round trips to a distant ZooKeeper
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """The basic benchmarks of Magnetar, and functions that other benchmarks share."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import sys

@@ -1,7 +1,5 @@
 """A benchmark of 100,000 topics, 1 % of them active, in which the owner of half is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """Benchmarks of a broker's memory with thousands of clients, and during a burst."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable

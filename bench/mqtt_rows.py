@@ -1,7 +1,5 @@
 """Benchmarks of many MQTT devices, topics and retained messages."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

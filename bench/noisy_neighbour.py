@@ -1,7 +1,5 @@
 """A benchmark of one tenant's publish latency beside a tenant that exceeds its rate limit."""
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 from typing import Final

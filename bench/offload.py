@@ -4,8 +4,6 @@ It runs three bookies and one broker. Other options are passed to the broker, fo
 `--object-store-endpoint` or `--set offload.cache_bytes=...`. The status is 1 if a target is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """A cluster of its own for a benchmark of one protocol."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A benchmark of adding consumers to a key_shared subscription."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Final

@@ -1,7 +1,5 @@
 """A benchmark of the time that a bookie with a wiped disk needs to get a gigabyte back."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

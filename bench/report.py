@@ -1,7 +1,5 @@
 """Formats benchmark results as JSON for bench/results, and as a table for the terminal."""
 
-from __future__ import annotations
-
 import json
 import os
 import platform

@@ -1,7 +1,5 @@
 """A benchmark of the pause that a resize causes to a producer, with 16 partitions."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from itertools import count

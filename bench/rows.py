@@ -1,7 +1,5 @@
 """The list of benchmarks, with the targets that reveal a regression."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from bench.amqp_rows import queue_backlog, temporary_queues

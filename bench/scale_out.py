@@ -9,8 +9,6 @@ Only the tier that grows is limited. The exit status is 1 if a send fails, a con
 lost, or stored entries move. The logs stay in build/bench.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """A benchmark that kills the owner and a bookie while delayed messages become due."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Final

@@ -3,8 +3,6 @@
 Each message begins with its number and due time, so that the consumer can compute its lateness.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

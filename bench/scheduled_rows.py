@@ -1,7 +1,5 @@
 """A benchmark of ten million delayed messages."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -3,8 +3,6 @@
 Run it as `python -m bench.slow_link PORT TARGET_PORT ROUND_TRIP_MS`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

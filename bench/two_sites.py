@@ -1,7 +1,5 @@
 """An outage of the link of 50 ms between two clusters that replicate a topic."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """The processor time and the memory that a process has used."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

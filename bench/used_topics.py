@@ -5,8 +5,6 @@
 Each round measures this tree and the last release, in alternating order and at default settings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import statistics

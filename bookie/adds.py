@@ -4,8 +4,6 @@ An add that is admitted starts a `RecordBatch`. The adds after it join the batch
 could refuse them. The first that might be refused ends the batch, and is examined in full.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

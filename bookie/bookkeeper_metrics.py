@@ -1,7 +1,5 @@
 """A bookie's metrics under BookKeeper's names, for Pulsar's Grafana dashboards."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from bookie.server import BookieServer

@@ -5,8 +5,6 @@ but the log still has their records. Reads return UNKNOWN until those records ar
 because the incomplete index could make a stored entry look absent (R16).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from bookie.index import Index, IndexBatch

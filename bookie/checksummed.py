@@ -1,7 +1,5 @@
 """Adds a checksum to the small JSON files of a bookie, as a field that older releases ignore."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from crc32c import crc32c

@@ -5,8 +5,6 @@ follow in batches, emptiest first. Each batch frees its space before the next on
 counters of live bytes only choose the victims: `bookie.mover` copies what the index points to.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """Counters of a bookie, for metrics."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -1,7 +1,5 @@
 """Says what a bookie cannot serve or may have lost, and why. `doctor` shows it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Reads recent entries from memory, and older entries from the log files through the index."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass

@@ -8,8 +8,6 @@
 A file that was found clean is not read again until its size or its live bytes change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -9,8 +9,6 @@ deletion.
 A deleted ledger leaves a tombstone for a while, so that a late add cannot bring it back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

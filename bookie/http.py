@@ -9,8 +9,6 @@ POST /v1/bookie/read-only    {"read_only": true}
 POST /v1/bookie/accept-loss  {"reason": "...", "ledger_id": 7}; omit the id for all ledgers
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 from typing import Any

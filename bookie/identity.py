@@ -15,8 +15,6 @@ and C' is C with a damaged byte.
     C         D             the disk of another bookie or cluster: always refuse to start
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import random

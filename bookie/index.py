@@ -5,8 +5,6 @@ batch records the log position up to which the index is complete. At startup, th
 log from that position.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Protocol

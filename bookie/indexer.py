@@ -6,8 +6,6 @@ cost more than their locations, so the steps add them up and only the last one w
 position goes with the counters, because a replay from there counts the later records again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

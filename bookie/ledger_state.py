@@ -4,8 +4,6 @@ A ledger's `fenced` and `deleted` flags are permanent: merging two states never 
 replay can therefore merge a ledger's state records in any order.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass, replace
 from typing import Final

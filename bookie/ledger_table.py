@@ -1,7 +1,5 @@
 """The ledgers in memory, with their state, their pending entries and their cached entries."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 from collections.abc import Callable, Iterator

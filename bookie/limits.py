@@ -1,7 +1,5 @@
 """The configurable limits of a bookie."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any, Final
 

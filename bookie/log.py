@@ -16,8 +16,6 @@ replay takes zeros before the mark for corruption (R25).
                      +----+ synced, records queued                         idle <----+
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

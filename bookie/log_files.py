@@ -4,8 +4,6 @@ Readers do not `await` between looking up a location and calling `fetch`, and a 
 the fetches in progress. So compaction cannot make an intact record look damaged (R16).
 """
 
-from __future__ import annotations
-
 import asyncio
 from array import array
 from collections import Counter

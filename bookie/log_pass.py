@@ -17,8 +17,6 @@ What the disk cannot read is neither. It may have had any record, and a higher m
 enters limbo, and a tail with such a part is not cut off (R29).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass, field

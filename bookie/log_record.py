@@ -1,7 +1,5 @@
 """What is appended to the bookie's log, and its stages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Decides how a bookie starts after its disk has lost data, or could not read it (R17, R29)."""
 
-from __future__ import annotations
-
 import logging
 
 from bookie.ledger_state import NodeState

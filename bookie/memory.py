@@ -3,8 +3,6 @@
 The shares are fixed, so that no use can starve another.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """The metrics of a bookie."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import asdict, replace
 from typing import Final

@@ -15,8 +15,6 @@ A read error never counts as the absence of a record. The index names what an un
 file has, and the file stays if a live entry cannot be read.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import struct

@@ -9,8 +9,6 @@ Startup takes these steps in order:
 5. Open the port and register the bookie.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """Log records that are not durable yet, and the requests that wait for them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Limits reads, so that they leave the disk and the processor to writers."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

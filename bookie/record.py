@@ -31,8 +31,6 @@ of a damaged region cannot mistake part of a body for a commit header. The durab
 position up to which the log was synced when the commit was written.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """Consecutive ADD records of one request, which the log stores as they arrived (R23)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from bookie.log_record import PENDING, LogItem, LogRecord

@@ -5,8 +5,6 @@ store. A log that ends before that mark was restored from an older snapshot, or 
 bookie then enters limbo too (R17).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

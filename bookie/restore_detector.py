@@ -14,8 +14,6 @@ Adds are acknowledged without waiting for the next mark. A restore that loses on
 last mark therefore goes unnoticed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

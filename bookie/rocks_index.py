@@ -13,8 +13,6 @@ Each key starts with a letter that gives its kind. The keys and their values are
 Releases up to 0.4.0 ignore t, v and q. Each of their starts advances p, which then differs from q.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import shutil

@@ -4,8 +4,6 @@ A read error hides only the pages that fail. The scan reports them, because they
 anything (R29).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ violates the protocol receives an error frame and is disconnected. Other connect
 affected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """The settings with which a bookie starts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from bookie.garbage import ABSENT_FOR_S

@@ -1,7 +1,5 @@
 """Makes a bookie read-only when its disk is full, its index fails, or an operator requests it."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Stores durably which ledgers are fenced or deleted, and whether the bookie has lost data."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import replace

@@ -19,8 +19,6 @@ R16: NO_ENTRY is returned only if the entry is certainly absent. It is not retur
 record, after an unrepaired data loss, or for an entry whose commit is in progress.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

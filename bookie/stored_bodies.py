@@ -1,7 +1,5 @@
 """Looks up the stored body of an entry that is added again, so that the two can be compared."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

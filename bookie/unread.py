@@ -5,8 +5,6 @@ cuts the tail off, and ends a limbo that had no other cause. Without the file of
 a repair or an operator ends that limbo.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace

@@ -4,8 +4,6 @@ There is a counter for each pair of file and ledger, so they stay in the index. 
 sum of each file, and the counters that changed last.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator, Container
 from itertools import islice

@@ -5,8 +5,6 @@ cluster. To stop, it refuses new publishes, completes pending ones, flushes stat
 releases its topics, notifies clients, and finally closes its ports.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module

@@ -4,8 +4,6 @@ Error messages refer to a setting by its field name in this module. A plain fiel
 no error names it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -4,8 +4,6 @@ The exit status is 0 only if each printed claim holds, and no message was lost, 
 order. Set LOSE=1 to drop one row before the comparison, which shows that a loss is detected.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -6,8 +6,6 @@ of order if it arrives after a later row of the same producer or key. A repeated
 duplicate, and never also as out of order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

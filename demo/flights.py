@@ -4,8 +4,6 @@ Only the source archive is downloaded. This uses pip, so that pip's mirror or pr
 The archive's digest is checked before it is opened.
 """
 
-from __future__ import annotations
-
 import csv
 import hashlib
 import io

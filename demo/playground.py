@@ -5,8 +5,6 @@ Two things are wrong on purpose: a queue has no consumer, and some payments beco
     python -m demo.playground
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -4,8 +4,6 @@ Each blocks until `stopping` is set. All work in `public/default`, which a clien
 login.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -1,7 +1,5 @@
 """Reports the result of a run as tables, a JSON file and a summary line."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import asdict

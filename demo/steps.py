@@ -1,7 +1,5 @@
 """What the demonstration does to the cluster, and the check of each claim that it prints."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Publishes the flights, consumes them live, kills processes meanwhile, and reads all back."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 import zlib

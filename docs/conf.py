@@ -5,8 +5,6 @@ code-hosting site, and Sphinx checks all of them. The navigation follows the lin
 files, so the Markdown needs no Sphinx directives.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 import shutil

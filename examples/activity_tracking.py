@@ -4,8 +4,6 @@ The visitor is the message key. A key-shared subscription delivers a key to one 
 so visitors are spread over the trackers, and each visitor's clicks are processed in order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import defaultdict

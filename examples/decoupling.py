@@ -4,8 +4,6 @@ Billing, the warehouse and the newsletter each have their own subscription, so e
 order. Run `python examples/decoupling.py` with a server on this machine or at MAGNETAR_SERVICE_URL.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 

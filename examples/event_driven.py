@@ -3,8 +3,6 @@
 Orders are paid, and paid orders are shipped. If a function raises, its message is redelivered.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from magnetar import App, Message, Retry

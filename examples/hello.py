@@ -3,8 +3,6 @@
 Run `magnetar standalone --data DIR` in one terminal, and this program in another.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from magnetar import Client

@@ -4,8 +4,6 @@ The log level is the message's tag. The broker filters by tag, so other lines ar
 consumer. Without an argument, the program ships a sample log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile

@@ -3,8 +3,6 @@
 The consumer prefetches few messages and processes RATE per second, however large the backlog is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -4,8 +4,6 @@ A worker negatively acknowledges a job that fails, and the job is redelivered to
 after a delay. After three deliveries it moves to the dead-letter topic, with the reason.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

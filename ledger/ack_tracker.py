@@ -15,8 +15,6 @@ During an ensemble change or a close, the writer sets `frozen`. Acknowledgements
 but the LAC does not advance (R6).
 """
 
-from __future__ import annotations
-
 from ledger.distribution import write_masks
 from ledger.invariant import invariant
 from ledger.quorum import Quorums

@@ -8,8 +8,6 @@ Each follows a kind and a request id, as in `ledger.wire`. A bookie appends the 
 unchanged, and replies once all have their outcome (R23).
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """An entry that waits to be stored in a chain of ledgers, and how it learns its outcome."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

@@ -1,7 +1,5 @@
 """The interface through which the ledger layer calls bookies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Protocol
 

@@ -16,8 +16,6 @@ idle period are kept until any frame arrives. If none arrives soon, they are sen
 connection. Bookies accept duplicate requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

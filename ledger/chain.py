@@ -20,8 +20,6 @@ A rollover needs the metadata store. While the store is unavailable, the open le
 past its limits (M8). A busy chain creates its next ledger early, so that appends wait less.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """Creates, reads and deletes the ledgers of a topic's compacted messages (C1)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 

@@ -7,8 +7,6 @@ saves most of its commits. Each bookie gets its adds in their order, whether the
 A bookie's latency counts from the sending of a request, so collecting does not make it look slow.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Sequence

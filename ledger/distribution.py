@@ -1,7 +1,5 @@
 """The write set of each entry (R3), and the quorum coverage that fencing needs (R8)."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from ledger.quorum import Quorums

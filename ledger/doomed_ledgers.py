@@ -5,8 +5,6 @@ of pending deletions. The ledger stays on that list until it is deleted. So afte
 outage of the metadata store, the topic's next owner can finish the deletions (M6, I20).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace

@@ -4,8 +4,6 @@ This is the asyncio layer around the protocol's state machines. A process has on
 which creates writers (`ledger.writer_handle`) and readers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterable, Awaitable, Callable, Sequence

@@ -3,8 +3,6 @@
 These are pure functions. The caller does the compare-and-set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -5,8 +5,6 @@
 A group has at least two entries. Reads never return a group, only its entries.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from itertools import accumulate

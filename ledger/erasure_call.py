@@ -7,8 +7,6 @@ An erasure can take hours, so it has a connection of its own. The bookie sends a
 stage WORKING every `HEARTBEAT_S`, and then one with the outcome.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from dataclasses import dataclass

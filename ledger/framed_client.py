@@ -1,7 +1,5 @@
 """The implementation of `BookieClient` over framed connections."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Sequence

@@ -9,8 +9,6 @@ If the bookies were restored too, no server can notice. A client could then ackn
 message by the id of an old one, so the ids of a broker's ledgers also follow the clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

@@ -12,8 +12,6 @@ negotiated values, which defeats replays, redirected connections and version dow
 side sends or accepts a request before READY. This module does no I/O.
 """
 
-from __future__ import annotations
-
 import hmac
 import struct
 from collections.abc import Sequence

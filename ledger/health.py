@@ -1,7 +1,5 @@
 """Tracks the bookies that have recently failed adds of this process."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ledger.limits import LedgerLimits

@@ -1,7 +1,5 @@
 """Assertions of the protocol's rules that stay active in production."""
 
-from __future__ import annotations
-
 
 class ProtocolViolation(AssertionError):
     """A rule of the protocol was violated, which is a bug. Never catch this to continue."""

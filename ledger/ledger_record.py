@@ -1,7 +1,5 @@
 """Reads and writes a ledger's metadata, retrying until the outcome is certain."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 

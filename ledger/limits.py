@@ -1,7 +1,5 @@
 """The limits and timeouts of the ledger client."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from magnetar.setting import setting

@@ -5,8 +5,6 @@ waits for one of a few further permits. Large loads thus finish one after anothe
 pass them. The code that reads and replays reports to the load of its task, if there is one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator

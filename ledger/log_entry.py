@@ -1,7 +1,5 @@
 """The type of the entries that a log returns."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ledger.position import Position

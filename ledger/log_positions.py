@@ -1,7 +1,5 @@
 """Navigates a log that spans several ledgers: finds entry positions and adds up sizes."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from bisect import bisect_left
 from typing import Final

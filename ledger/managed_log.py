@@ -9,8 +9,6 @@ confirmed entry. As soon as the broker notices another owner, it permanently sto
 topic (M2).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Sequence

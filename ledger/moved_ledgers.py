@@ -4,8 +4,6 @@ The record may come from a backup, or be that of a former owner. The ledger was 
 later, and the bookies have deleted it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator

@@ -4,8 +4,6 @@ The ledger has only its record. It gets no writer and is not listed until the ch
 can be deleted at any time. If its broker dies first, it is an empty orphan (R21).
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final, NamedTuple

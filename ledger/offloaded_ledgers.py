@@ -1,7 +1,5 @@
 """Moves the closed ledgers of one topic between the bookies and the object store (O1, O2)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 

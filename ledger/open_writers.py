@@ -1,7 +1,5 @@
 """The ledgers that a process is writing. A backup pauses their confirmations (B1)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

@@ -13,8 +13,6 @@ A silent bookie fails a request only after seconds, and some ledgers may have re
 So an *overdue* request holds back neither the next one nor the replies that it has.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Collection, Iterable, Sequence

@@ -6,8 +6,6 @@ refusing an add for `overload_timeout_s`, or falls `slow_bookie_bytes` behind th
 in one ledger or in all ledgers of this process together.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable

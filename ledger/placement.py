@@ -5,8 +5,6 @@ round-robin if the bookies have similar free space, and otherwise at random, wei
 A choice depends only on the candidates and the given random generator, never on set order.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Collection, Sequence

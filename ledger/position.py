@@ -1,7 +1,5 @@
 """The position of an entry in a topic's log."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The replication settings of a ledger."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from magnetar.errors import InvalidArgument, NotEnoughBookies

@@ -1,7 +1,5 @@
 """Runs the state machine of `ledger.reader` with asyncio, and times its speculative reads."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Iterable

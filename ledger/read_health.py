@@ -1,7 +1,5 @@
 """Tracks how fast bookies answer the reads of this process, and limits speculative reads."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ Bookies that serve one range together cannot know where its byte limit is reache
 chooses the end of the range in advance, and drops what does not fit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import sqrt

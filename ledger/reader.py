@@ -11,8 +11,6 @@ A failed read gives EntryNotFound if the whole write set reports the entry as ab
 EntryUnknown otherwise (R16). The caller must limit the range to confirmed entries (R15).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

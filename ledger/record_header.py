@@ -3,8 +3,6 @@
 `bookie.record` shows its layout, and the files around it.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -16,8 +16,6 @@ be on any bookie. Recovery then reads from all bookies, and copies the entries t
 ensemble.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from enum import Enum

@@ -1,7 +1,5 @@
 """Runs the state machine of `ledger.recovery` with asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

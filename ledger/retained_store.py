@@ -1,7 +1,5 @@
 """Creates, reads and deletes the ledgers of a topic's retained MQTT messages (T8)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final

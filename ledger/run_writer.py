@@ -1,7 +1,5 @@
 """Writes a run: a ledger that is written once from start to end, and read only when closed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ The topic's metadata lists this log's ledgers along with those of the message lo
 fences both logs. A topic without delayed messages has no ledger in this log.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import replace

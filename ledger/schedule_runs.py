@@ -5,8 +5,6 @@ the next owner can therefore find and delete the run. The run is used only once 
 finished. If it was merged from older runs, the same metadata write removes those.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ A ledger is listed under the broker's incarnation before it is created. Any brok
 ledgers of an incarnation that is no longer registered (Q8).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable

@@ -6,8 +6,6 @@ is complete does that ledger replace the old ones in the list. So after a crash 
 either the old ledgers or the snapshot are in effect (M4).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@
 Integers are big-endian. Every other entry is one record, and begins with version 1.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from itertools import accumulate, pairwise

@@ -1,7 +1,5 @@
 """Reads the end of a state ledger: its last snapshot, and the records after it (M20)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final

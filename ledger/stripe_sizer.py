@@ -4,8 +4,6 @@ A long stripe allows large groups and reads. A short one spreads the adds in fli
 ensemble. The length is fixed for a ledger, so a log starts a new one if its entries change a lot.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from magnetar.runtime.clock import Clock

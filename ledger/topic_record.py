@@ -4,8 +4,6 @@ The owner claims and changes the record by compare-and-set. At the first sign th
 owns the topic, all further writes are refused permanently (M2).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 The preparation fences nothing and creates no ledger, so it can be discarded at any time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

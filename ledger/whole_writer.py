@@ -5,8 +5,6 @@ empty. Garbage collection therefore keeps the entries, and repair has nothing to
 An interrupted write is repeated from the start, and bookies accept the same entries again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterable, Iterator, Sequence

@@ -14,8 +14,6 @@ an erasure in `ledger.erasure_call`. The codec does no I/O. The bodies of read r
 Every decoder raises InvalidFrame on malformed bytes.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

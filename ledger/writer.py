@@ -18,8 +18,6 @@ The caller does all metadata I/O, one operation at a time. It reads the metadata
 `begin_close`, executes the returned `WriteMetadata`, and reports the outcome.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ metadata. Each ledger has a background task that runs these operations one at a 
 exists only while there is work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

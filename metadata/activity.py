@@ -1,7 +1,5 @@
 """What the expiry of topics and subscriptions stores: their last use, and the cluster's start."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Starts calls together, so that ZooKeeper receives their reads as one request."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from itertools import islice

@@ -8,8 +8,6 @@ Comparing the metadata with the disk detects a restore from a backup:
 - If the mark in the metadata is older than the mark on disk, the metadata was restored (R19).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The records of bookies: their registrations, addresses and disk identities (cookies)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field

@@ -5,8 +5,6 @@ bucket itself is deleted and recreated. So buckets are deleted only after the ve
 tree's root, such as `/topics`, was increased, and every write checks that version too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from weakref import WeakKeyDictionary

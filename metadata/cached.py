@@ -9,8 +9,6 @@ A result, including NotFound, may lack the latest changes, and is returned even 
 unreachable. Use it to find work or to route clients, and read the real store before a write.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection

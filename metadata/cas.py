@@ -7,8 +7,6 @@ node has our value at the version that our write would have created.
 Each function tries several times, and raises ConnectionLoss if the outcome stays unknown.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The cluster's id, and the key with which its brokers and bookies authenticate each other."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

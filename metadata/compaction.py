@@ -1,7 +1,5 @@
 """The part of a topic's record that describes its compacted messages."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ that the topic was deleted on purpose, and not lost in a disk failure. Deleted t
 namespaces get a tombstone too, if their settings were shared with a peer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple

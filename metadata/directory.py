@@ -5,8 +5,6 @@ callbacks cost at most one extra read, and never cause a wrong view. If a read f
 kept, because bookies and brokers may still be running while the metadata service is down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ Only empty folders and the namespace's generation are deleted. That is harmless 
 recreated: a folder is created with its next node, and a deleted generation notifies its watchers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

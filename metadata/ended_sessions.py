@@ -1,7 +1,5 @@
 """The console's sessions from which their users have signed out, with one record per role."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Logs the events of one server, and adds them to the cluster's history in the background."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

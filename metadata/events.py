@@ -1,7 +1,5 @@
 """The cluster's history of events, which is one node of a bounded size."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field

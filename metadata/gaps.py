@@ -5,8 +5,6 @@ topic therefore continues at an offset that follows the clock, and is higher tha
 even if the same backup was restored before. No message has an offset (ordinal) in the gap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final

@@ -5,8 +5,6 @@ never seen the old broker, and so would switch formats too early. To prevent tha
 stores the old broker's format version (`level`) and the time when it stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final, NamedTuple

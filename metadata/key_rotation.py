@@ -7,8 +7,6 @@ if its release lacks key rotation. The rotation then stops at the first stage, w
 still works.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

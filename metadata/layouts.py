@@ -4,8 +4,6 @@ A layout says how many partitions producers use. Each resize starts a new layout
 was never resized has no layout and no marks, and all its messages belong to epoch 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple

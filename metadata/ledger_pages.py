@@ -16,8 +16,6 @@ removes the pages of trimmed ledgers, and those left by a crash or a failed upda
 first so that step 4 cannot delete the pages of a recreated topic, whose versions start at 0 again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from bisect import bisect_right

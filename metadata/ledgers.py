@@ -1,7 +1,5 @@
 """Metadata of ledgers: which bookies have which entries, and where a ledger ends."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress

@@ -5,8 +5,6 @@ the highest level that it supports. A format is written only once all registered
 its level, which makes rolling upgrades possible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Final, Protocol
 

@@ -1,7 +1,5 @@
 """The settings of the metadata server."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from magnetar.setting import setting

@@ -1,7 +1,5 @@
 """Keeps servers and tools from starting beside servers that are older than the previous release."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from magnetar.runtime.clock import Clock

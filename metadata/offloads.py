@@ -1,7 +1,5 @@
 """The records about offloading: a ledger's object, and which store belongs to the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace

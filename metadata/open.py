@@ -1,7 +1,5 @@
 """Opens a metadata store by its URL."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable
 from typing import Final

@@ -5,8 +5,6 @@ operation by storing its `targets`, the position to which it applies in each par
 on, any broker can finish the operation.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """What a cluster knows about its original, the cluster from whose backup it was restored (O10)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace

@@ -11,8 +11,6 @@ entry's version and makes that deletion fail, so a successfully created topic is
 index.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace

@@ -59,8 +59,6 @@ User-chosen names are percent-encoded. BB is a hash of the topic's name (256 buc
 id is split into three parts, so that no list of children approaches the packet limit of 1 MB.
 """
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 from functools import lru_cache

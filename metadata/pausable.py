@@ -1,7 +1,5 @@
 """A `MetadataStore` that can list the nodes it writes, and pause its writes, for a backup (B1)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial

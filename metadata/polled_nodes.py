@@ -4,8 +4,6 @@ A watch costs requests at every change, and polling costs them even without one.
 each time while it keeps changing, and is watched once two reads have had the same result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial

@@ -5,8 +5,6 @@ A record in a newer format is refused. In a supported format, unknown fields are
 back. An older process therefore does not remove fields that a newer process added.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, Final

@@ -5,8 +5,6 @@ therefore distinguish two cases: its own create succeeded but the response was l
 belongs to an earlier session and must be replaced.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

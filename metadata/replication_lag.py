@@ -1,7 +1,5 @@
 """The replication backlog that each broker reports, for tools that read only the metadata."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass

@@ -6,8 +6,6 @@ ids. Bookies then keep the ledgers in that range. New ledgers get ids above the 
 is used twice. An operator later deletes each missing ledger, or assigns it to a topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The part of a topic's record that lists the ledgers of its retained MQTT messages."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple

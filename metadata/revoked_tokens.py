@@ -1,7 +1,5 @@
 """The ids of revoked tokens, in one record so that one watch covers every change."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 

@@ -12,8 +12,6 @@ On macOS the library syncs without `F_FULLFSYNC`. The wrapper therefore flushes 
 itself wherever a caller relies on durability.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -10,8 +10,6 @@ ledgers of delayed messages, the listed nodes can be deleted. The deletion canno
 messages, because they go to a new ledger and so get a new node.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 from typing import Final
 

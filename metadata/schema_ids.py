@@ -1,7 +1,5 @@
 """The schema ids of Confluent's API. In a namespace, an id never names two different schemas."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace

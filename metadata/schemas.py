@@ -1,7 +1,5 @@
 """The schema history of each subject, such as a topic. One node holds all its versions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A record holds no position, because the group is a subscription of each of its topics.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Lets a process stop promptly even if the metadata service is unreachable."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Coroutine

@@ -1,7 +1,5 @@
 """Lists the ledgers to which each incarnation of a broker has spilled messages from its memory."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from magnetar.errors import NotEmpty, NotFound

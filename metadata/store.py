@@ -14,8 +14,6 @@ a caller checks `silence_s`. After LOST the store opens a new session by itself,
 and fires every watch. Callers must then recreate their ephemeral nodes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A record here holds no cursor, because each partition stores its own. Brokers us
 create the subscription on partitions and topics that are added later.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field

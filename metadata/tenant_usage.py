@@ -1,7 +1,5 @@
 """What each broker reports about the tenants that have limits."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Tenants, namespaces, and the policies of the cluster, a namespace or a topic."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -5,8 +5,6 @@ sees the change if it reads the topics in its callback. If the node cannot be wr
 notice the change at their next periodic read.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

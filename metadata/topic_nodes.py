@@ -9,8 +9,6 @@ The check also fails if a different topic in the same bucket was deleted. The to
 read again, and the write is retried if the node is unchanged.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Stores each topic's owner and ledgers in one record, so that one compare-and-set updates both."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from bisect import bisect_left

@@ -1,7 +1,5 @@
 """The tree of nodes as a plain data structure, without I/O, time or sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final

@@ -4,8 +4,6 @@
 A record is lost when the metadata is restored from a backup that is older than the ledger.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from enum import Enum
 

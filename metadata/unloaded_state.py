@@ -4,8 +4,6 @@ They are shown to operators, and say when the topic needs maintenance. Older rel
 without updating it, so it is valid only for the epoch that it names.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import astuple, dataclass
 from typing import Any, Final, NamedTuple

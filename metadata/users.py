@@ -1,7 +1,5 @@
 """Stored users, with one record per user. The tenant "" means the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Mapping, Sequence

@@ -3,8 +3,6 @@
 This needs `chromedriver`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

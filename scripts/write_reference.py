@@ -4,8 +4,6 @@ With --check it writes nothing, and exits with status 1 if a page is out of date
 the SDK is not committed: `make docs` builds it from the docstrings.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 import sys

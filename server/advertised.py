@@ -1,7 +1,5 @@
 """Derives a process's advertised address from its command-line options."""
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 from collections.abc import Callable, Iterable

@@ -4,8 +4,6 @@ A server uses one core at most. It has less if its container has a CPU limit, or
 compete for the machine.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -2,8 +2,6 @@
 session.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 from contextlib import AbstractAsyncContextManager

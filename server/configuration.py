@@ -4,8 +4,6 @@ A flag overrides the environment, which overrides the file, which overrides the 
 lists the settings of each process, as declared by the fields of its settings classes.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Finds the Linux control groups of this process, which hold its limits on memory and CPU."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath

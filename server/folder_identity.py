@@ -4,8 +4,6 @@ Each start creates an empty file with a new name, and notes when the file system
 copy keeps that time. A snapshot of the file system or the disk does, so it goes unnoticed.
 """
 
-from __future__ import annotations
-
 import ctypes
 import logging
 import os

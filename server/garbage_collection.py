@@ -10,8 +10,6 @@ others back to the youngest generation. Python's collector then decides about th
 is wrong or outdated can only delay the freeing of an object.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

@@ -5,8 +5,6 @@ default route and the flags of IPv6 addresses. Only Linux provides this informat
 On other systems the first address is chosen.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Derives a server's default memory budget from the limit of its container or systemd unit."""
 
-from __future__ import annotations
-
 import mmap
 import re
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ GET  /readyz    200 while it accepts sessions and can write, otherwise 503
 GET  /metrics   Prometheus text
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Opens the object stores that a command's options name."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

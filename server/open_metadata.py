@@ -3,8 +3,6 @@
 The metadata has the cluster key, with which anybody could act as any client.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Final

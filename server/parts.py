@@ -5,8 +5,6 @@ that announces readiness, and stops the components on exit. Read `serve_standalo
 overview of a whole cluster.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import secrets

@@ -1,7 +1,5 @@
 """Builds TLS, access control and metadata logins from a process's security options."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping

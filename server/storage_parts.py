@@ -3,8 +3,6 @@
 They are apart from `parts` so that they start without importing `broker.node`, which is slow.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import secrets

@@ -1,7 +1,5 @@
 """Waits at startup until a server can join the cluster, and serves health checks meanwhile."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager

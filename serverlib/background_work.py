@@ -5,8 +5,6 @@ time. The share depends on what else the server does, and is never 0. Urgent wor
 missing copy or frees a full disk, does not wait for the budget.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Final

@@ -4,8 +4,6 @@ An observation costs one bisection and two additions. By contrast, the histogram
 `prometheus_client` takes two locks and searches its buckets in Python.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections import deque

@@ -1,7 +1,5 @@
 """The HTTP port for operators, which every process has."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 from dataclasses import dataclass

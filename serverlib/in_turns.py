@@ -1,7 +1,5 @@
 """Splits a long loop into short turns of the event loop."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 from typing import Final
 

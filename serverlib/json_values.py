@@ -1,7 +1,5 @@
 """Counts the values of a JSON text before it is parsed, which can take 30 times its size."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, Final

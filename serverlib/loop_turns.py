@@ -1,7 +1,5 @@
 """Records the long turns of a process's event loop, during which it serves nobody."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

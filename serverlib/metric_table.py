@@ -1,7 +1,5 @@
 """The names and help texts of a process's metrics, for `/metrics` and the documentation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate

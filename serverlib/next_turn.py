@@ -1,7 +1,5 @@
 """Runs many callbacks in the next turn of the event loop, for the cost of scheduling one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The pages that every process serves: an index of its routes at `/`, and `/metrics`."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator
 from copy import copy

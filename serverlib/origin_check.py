@@ -3,8 +3,6 @@
 Any web page can make the browser send requests to the local machine or its network.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any, Final
 from urllib.parse import urlsplit

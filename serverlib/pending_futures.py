@@ -1,7 +1,5 @@
 """Lets many requests wait for the work that began before them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from typing import Any

@@ -1,7 +1,5 @@
 """Repeats a call that failed, with pauses that double and follow the injected clock."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from functools import cache

@@ -1,7 +1,5 @@
 """Limits the rate of background work."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from magnetar.runtime.clock import Clock

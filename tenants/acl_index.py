@@ -1,7 +1,5 @@
 """Finds the ACLs that apply to a request, in a time that does not depend on their number."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace

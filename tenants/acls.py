@@ -1,7 +1,5 @@
 """Validates, stores, lists and deletes the ACLs of namespaces."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """Changes tenants, namespaces and policies, with validation and compare-and-set writes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import (

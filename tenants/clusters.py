@@ -1,7 +1,5 @@
 """Stores this cluster's name, and registers the peer clusters for geo-replication."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import replace

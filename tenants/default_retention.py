@@ -4,8 +4,6 @@ The default is a policy of the topic, so it holds for all partitions, and is bac
 replicated like any other. It has no effect while a retention is set at some level.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Says whether a change of a topic's effective policies can discard messages."""
 
-from __future__ import annotations
-
 from math import inf
 
 from tenants.policies import (

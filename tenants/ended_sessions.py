@@ -1,7 +1,5 @@
 """Remembers the console's sessions that have ended, until their cookies expire."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial

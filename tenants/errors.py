@@ -1,7 +1,5 @@
 """Errors of tenants and their policies."""
 
-from __future__ import annotations
-
 from magnetar.errors import InvalidArgument, TopicNotFound
 
 

@@ -3,8 +3,6 @@
 The time is stored with the policies, so that it also holds for topics that are not loaded.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, Final
 

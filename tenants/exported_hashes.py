@@ -1,7 +1,5 @@
 """A user's passwords as one text, with which another cluster can import the user."""
 
-from __future__ import annotations
-
 import hashlib
 from base64 import b64decode, b64encode
 from typing import Final

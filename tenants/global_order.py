@@ -1,7 +1,5 @@
 """Checks the policy `global_order`, which requires a topic to have a single log."""
 
-from __future__ import annotations
-
 from magnetar.errors import InvalidArgument
 from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies

@@ -1,7 +1,5 @@
 """A cache of tenant administrators, grants, ACLs and revoked tokens for access control."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Set
 from contextlib import suppress
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Such a policy is a list like `archive:latest,audit-*:earliest`. The first entry 
 matches the group applies. An entry without a pattern matches every group.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime

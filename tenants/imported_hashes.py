@@ -6,8 +6,6 @@ $7$ITERATIONS$SALT$HASH                 Mosquitto: PBKDF2 with SHA-512
 $rabbitmq$BASE64                        RabbitMQ: a salt, and the hash of it and the password
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

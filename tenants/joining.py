@@ -4,8 +4,6 @@ Joined tenants have the same administrators. Joined namespaces have the same pol
 discard messages, and exchange their topics. So both clusters must have asked for it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from contextlib import suppress

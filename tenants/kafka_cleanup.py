@@ -4,8 +4,6 @@ Release 0.3.0 stored these configs without setting the policies. They are not ad
 at the upgrade, because they would delete messages.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """What Kafka's replication factor and `min.insync.replicas` mean for a topic's quorums."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from tenants.kafka_cleanup import stored_configs, stored_number

@@ -1,7 +1,5 @@
 """The descriptions, tags and properties of namespaces, and users' tags. They have no effect."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple

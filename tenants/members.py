@@ -1,7 +1,5 @@
 """Lists the cluster's brokers and bookies from the metadata."""
 
-from __future__ import annotations
-
 from magnetar.admin.values import BookieInfo, BrokerInfo
 from metadata.bookie_marks import BookieMark, marks_of
 from metadata.bookies import BookieRegistration, BookieRepository

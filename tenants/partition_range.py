@@ -1,7 +1,5 @@
 """Reads the policy `auto_resize_partitions`, which is a range such as `1-8`."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Final, NamedTuple

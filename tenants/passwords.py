@@ -1,7 +1,5 @@
 """Derives SCRAM verifiers from passwords."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from random import Random

@@ -1,7 +1,5 @@
 """Validates, stores and matches RabbitMQ's permissions: three patterns per role and namespace."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace

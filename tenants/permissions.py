@@ -1,7 +1,5 @@
 """Changes the administrators of tenants, and the grants on namespaces and topics."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final

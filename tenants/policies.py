@@ -11,8 +11,6 @@ may have written them. An unknown policy is rejected in a change. In stored data
 because it comes from a newer release.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Reads the policies stored at each level, and the effective policies with their sources."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

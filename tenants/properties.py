@@ -1,7 +1,5 @@
 """Changes and bounds the properties of namespaces, topics and subscriptions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final, Literal
 

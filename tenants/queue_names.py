@@ -1,7 +1,5 @@
 """Converts the names of queues and exchanges, which may have any character, to those of topics."""
 
-from __future__ import annotations
-
 import re
 from hashlib import sha256
 from typing import Final

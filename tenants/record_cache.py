@@ -5,8 +5,6 @@ connection, so no stale value survives a reconnect. A changed record that nobody
 such as a deleted one, expires with its watch.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable

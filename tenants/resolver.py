@@ -4,8 +4,6 @@ Each level is cached and watched. If a level cannot be read, resolving fails rat
 back to defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial

@@ -1,7 +1,5 @@
 """Validates role names, and builds the roles that are confined to a tenant."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Encrypts the secrets of access keys, with keys from a file that is outside the metadata."""
 
-from __future__ import annotations
-
 import hmac
 import json
 from dataclasses import replace

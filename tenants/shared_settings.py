@@ -8,8 +8,6 @@ Code outside this module can change a setting without updating its stamp. The ne
 that the value no longer matches its hash, and treats the value as a new local change.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterable, Mapping

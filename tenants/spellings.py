@@ -4,8 +4,6 @@ Brokers compare roles and topics as text. A permission that has a login name or 
 is therefore stored with copies that have the role and the topic. Lists leave the copies out.
 """
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Iterable
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ The limits are a field of the tenant's record, so they end with the tenant. That
 shared with peer clusters.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

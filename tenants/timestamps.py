@@ -1,7 +1,5 @@
 """How far a timestamp that a producer has chosen can extend the retention of its message."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tenants.kafka_cleanup import stored_configs, stored_number

@@ -4,8 +4,6 @@ In many namespaces no topic has any, and the folder for them does not exist. All
 namespace share one watch on that folder, and concurrent loads share their reads of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial

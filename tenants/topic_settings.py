@@ -1,7 +1,5 @@
 """Deletes a topic's policies, grants and schemas, which are stored outside the topic's record."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ never changed. In a tenant, a plain name means the cluster's user if there is on
 tenant's. See `metadata.users.are_separate` for the exception.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Changes and caches the users that are stored in the cluster. The tenant "" means the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import unicodedata

@@ -3,8 +3,6 @@
 The hash is an Argon2 hash of the password.
 """
 
-from __future__ import annotations
-
 import unicodedata
 from pathlib import Path
 

@@ -6,8 +6,6 @@ alice = authority.issue("alice")                 # its common name is alice
 Client(url, **client_arguments(alice))
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ No test asserts how long something takes: tests pass in clocks, random generator
 disks, or wait for a condition. A test that takes long is marked `extended` or `slow`.
 """
 
-from __future__ import annotations
-
 import functools
 import gc
 import logging

@@ -1,7 +1,5 @@
 """Runs the programs of the documentation against a standalone server."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -4,8 +4,6 @@ The device is a loop device. Its backing file is served over FUSE by another pro
 RocksDB holds the GIL while it reads. The two processes share one mapped byte for each sector.
 """
 
-from __future__ import annotations
-
 import ctypes.util
 import errno
 import mmap

@@ -1,7 +1,5 @@
 """A small OpenID Connect provider on loopback: discovery, a key set and a token endpoint."""
 
-from __future__ import annotations
-
 import json
 import time
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """OpenLDAP on loopback, which here accepts passwords only over TLS."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import time

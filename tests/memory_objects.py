@@ -1,7 +1,5 @@
 """An object store in memory, with faults that a test turns on."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

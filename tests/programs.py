@@ -1,7 +1,5 @@
 """A pytest plug-in: skips tests that need a missing system program, and names those programs."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections import Counter

@@ -4,8 +4,6 @@ A source archive has no repository, and a shallow clone has no earlier releases.
 missing program, so `--require-programs` fails the run.
 """
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """moto's S3 server on loopback, with faults that a test turns on."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import threading

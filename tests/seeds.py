@@ -1,7 +1,5 @@
 """Seeds for randomized tests."""
 
-from __future__ import annotations
-
 import pytest
 
 QUICK_SEEDS = 6

@@ -1,7 +1,5 @@
 """The imports of simulated modules, and the names in the architecture documents."""
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

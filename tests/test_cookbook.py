@@ -1,7 +1,5 @@
 """The cookbook's programs, run as they are written. Each Python block is a complete program."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

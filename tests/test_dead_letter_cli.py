@@ -1,7 +1,5 @@
 """`magnetar dlq` against a cluster of one process."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

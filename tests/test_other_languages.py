@@ -1,7 +1,5 @@
 """The cookbook's curl, Go and Node programs, run as they are written against real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """The examples of both README files, run as they are written against a standalone server."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """Checks that pages which are generated from the code, or quote it, are up to date."""
 
-from __future__ import annotations
-
 import inspect
 import pkgutil
 import re

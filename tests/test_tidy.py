@@ -1,7 +1,5 @@
 """Checks of the repository that ruff has no rule for."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

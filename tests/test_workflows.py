@@ -1,7 +1,5 @@
 """The workflows of GitHub Actions agree with the Makefile and with `.ci/run`."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

@@ -7,8 +7,6 @@ The tick is 500 ms, so the shortest session timeout is 1 s. It runs the jars in 
 ZOOKEEPER_JARS names, or those of `make zookeeper`, or else Debian's.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

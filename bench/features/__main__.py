@@ -4,8 +4,6 @@ If RocketMQ's rows are chosen, everything runs in a network namespace with only 
 its Python client probes a public address. A row that fails is named below the tables.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import signal

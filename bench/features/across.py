@@ -1,7 +1,5 @@
 """Consuming with one protocol what another has published. The plain path uses only one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Creating and deleting, and finding messages among a million of 200 B."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

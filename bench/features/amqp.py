@@ -1,7 +1,5 @@
 """AMQP 0-9-1, with pika. On RabbitMQ, the queues are classic ones."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """All rows, and the choice among them."""
 
-from __future__ import annotations
-
 import fnmatch
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """The command line. Each figure includes the start of its process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Kafka's protocol, with confluent-kafka."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """MQTT, with paho. One thread drives all clients of a row."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 from functools import partial

@@ -1,7 +1,5 @@
 """Pulsar's protocol, with pulsar-client."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

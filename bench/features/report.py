@@ -1,7 +1,5 @@
 """The medians of the runs as tables, with the largest gap first."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

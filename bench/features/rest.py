@@ -1,7 +1,5 @@
 """Publishing and consuming over HTTP, on one connection."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from http.client import HTTPConnection

@@ -1,7 +1,5 @@
 """RocketMQ's protocol, with its Python client."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from typing import Any, Final

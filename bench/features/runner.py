@@ -4,8 +4,6 @@ Each trial has a forked process, which need not import the clients, and takes th
 connections with it when it ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import multiprocessing

@@ -1,7 +1,5 @@
 """Consuming, reading and processing with the SDK."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from functools import partial

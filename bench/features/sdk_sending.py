@@ -1,7 +1,5 @@
 """Publishing with the SDK."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor

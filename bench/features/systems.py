@@ -1,7 +1,5 @@
 """The servers and the runner of one tree. Each starts when a row first needs it."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

@@ -1,7 +1,5 @@
 """A row of the benchmark, and one timed run of it."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Coroutine, Iterator

@@ -4,8 +4,6 @@ The load rises, falls, and rises again. The leader is killed during the last res
 the messages that the consumer has received, and the consumer checks the order of every key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """A cluster with ZooKeeper and default settings, whose servers get limits on memory and CPU."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -3,8 +3,6 @@
 All groups are below this process's own, so the limits on this process still apply to them.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager

@@ -3,8 +3,6 @@
 Batches have a fixed size. Otherwise a busy server would get larger ones, and seem faster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """Stores the results of a benchmark whose parts can run separately."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

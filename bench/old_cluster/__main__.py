@@ -7,8 +7,6 @@
 Each phase prints a line of JSON. A lost message ends the run with an error.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

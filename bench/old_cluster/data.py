@@ -1,7 +1,5 @@
 """The topics of the old cluster. Each has nine ledgers of messages and one of state."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What happens to the old cluster while its active topics are in use."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import statistics

@@ -1,7 +1,5 @@
 """Runs ZooKeeper, bookies and brokers on the data in a folder, and asks them for figures."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

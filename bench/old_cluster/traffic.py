@@ -1,7 +1,5 @@
 """Producers and consumers that check that each acknowledged message arrives."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

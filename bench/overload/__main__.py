@@ -9,8 +9,6 @@ The exit status is 1 unless the broker survives, takes acknowledgements meanwhil
 confirmed message, and serves normally afterwards. The logs stay in build/bench.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

@@ -5,8 +5,6 @@ from SIGUSR1 on keeps `WINDOW` large ones unconfirmed. It appends a line for eac
 file OUTCOMES, so that it can be killed at any time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """The ways in which the broker is overloaded."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The checks and figures that all scenarios share."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 import traceback

@@ -1,7 +1,5 @@
 """Run the workloads on Magnetar, Kafka, Pulsar and RabbitMQ in interleaved rounds."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

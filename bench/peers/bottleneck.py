@@ -1,7 +1,5 @@
 """Reads from /proc how busy the cores, the disk and the clients are, and names a run's limit."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The files through which a measurement directs its clients. `Load.java` uses them too."""
 
-from __future__ import annotations
-
 import mmap
 from array import array
 from enum import IntEnum

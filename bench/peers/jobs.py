@@ -5,8 +5,6 @@ disk, and are acknowledged after the function has returned. Celery has the pool 
 prefetch, and no results or events.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Runs one workload on one system, and reads the processes' counters from /proc."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -3,8 +3,6 @@
 Only systems with the same client are compared. The first of them is compared with the others.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from functools import partial

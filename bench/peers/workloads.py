@@ -1,7 +1,5 @@
 """The workloads that every system runs."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Final
 

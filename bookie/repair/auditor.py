@@ -8,8 +8,6 @@ Only repair changes the record of a closed ledger. The auditor therefore remembe
 and reads such a record again when a change of the bookies may concern it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from functools import cache, lru_cache, partial

@@ -5,8 +5,6 @@ log is harmless while the index is intact. A damaged index is harmless while the
 check aims to find damage while one of the two is still intact.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -6,8 +6,6 @@ that was being written to the bookie is closed. Second, the bookie again has its
 ledger's entries.
 """
 
-from __future__ import annotations
-
 import logging
 
 from bookie.repair.worklist import Worklist

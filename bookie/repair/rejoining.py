@@ -1,7 +1,5 @@
 """The work of a bookie that rejoins after a restart, a lost session or a metadata restore."""
 
-from __future__ import annotations
-
 from bookie.repair.worklist import Worklist
 from bookie.storage import BookieStorage
 from ledger.repair.assembly import RepairParts

@@ -5,8 +5,6 @@ arrived. The scrub's progress is saved in a file, so even a bookie that restarts
 scrub.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from typing import Final, NamedTuple

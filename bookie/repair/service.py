@@ -1,7 +1,5 @@
 """Runs the repair jobs of one bookie."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

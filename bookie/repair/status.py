@@ -1,7 +1,5 @@
 """The progress of repair, for the metrics."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ledger.repair.copying import CopyCounters

@@ -1,7 +1,5 @@
 """A list of ledgers to process, with retries for those that fail."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 

@@ -1,7 +1,5 @@
 """Applies an operation's `AclRule` to a request, and words the refusals."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from shlex import quote
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Refused requests are logged by `broker.access.refusals`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Identifies clients through the authentication providers, with a shared cache and limits."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from base64 import b64decode

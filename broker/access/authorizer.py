@@ -1,7 +1,5 @@
 """Asks a custom authorization provider, with a cache and limits."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

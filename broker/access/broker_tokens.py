@@ -5,8 +5,6 @@ have. A token names the client that the broker acts for, so the client's own sec
 forwarded.
 """
 
-from __future__ import annotations
-
 import hmac
 from contextlib import suppress
 from dataclasses import fields

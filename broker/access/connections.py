@@ -1,7 +1,5 @@
 """The register of a broker's connections in all protocols: their limits, and how they end."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping

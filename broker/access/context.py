@@ -1,7 +1,5 @@
 """The principal on whose behalf the current task works."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Identifies callers and authorizes their operations."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import replace
 from shlex import quote

@@ -1,7 +1,5 @@
 """The result of authorizing one operation."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 from broker.access.acl_rules import Required

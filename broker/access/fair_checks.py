@@ -1,7 +1,5 @@
 """Divides the pending password checks and their threads between tenants and clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Leaves the topics that an ACL denies out of watches, and follows changes of the ACLs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 A provider's libraries are imported only if the provider is configured.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

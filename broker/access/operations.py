@@ -4,8 +4,6 @@ Operations with the same rules share an entry. `broker.access.rules.Rules` expla
 Authorization providers and logs see the names, so a released name must not change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

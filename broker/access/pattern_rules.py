@@ -1,7 +1,5 @@
 """Applies an operation's `PatternRule` to a request, and words the refusals."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Authorizes open connections and streams again when credentials expire or grants change."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Writes refused requests to the audit log, and keeps the latest refusals for operators to list."""
 
-from __future__ import annotations
-
 import json
 import logging
 from base64 import urlsafe_b64decode

@@ -1,7 +1,5 @@
 """The kinds of rule that an operation has, and the resource that it acts on."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, fields, replace
 from enum import Enum, auto

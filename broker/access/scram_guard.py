@@ -1,7 +1,5 @@
 """Hides from SCRAM logins which users exist, and slows down the guessing of passwords."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import unicodedata

@@ -1,7 +1,5 @@
 """Items grouped by their holder, which tells in constant time who holds the most."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 

@@ -1,7 +1,5 @@
 """Checks the signatures of access keys, with which RocketMQ's clients log in."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import logging

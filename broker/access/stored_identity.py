@@ -1,7 +1,5 @@
 """The identity of a stored user, which remembers the password or access key that proved it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 from magnetar.identity import Identity

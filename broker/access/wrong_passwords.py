@@ -4,8 +4,6 @@ An entry rejects only one pair of user name and password. An attacker's wrong gu
 never block the user's correct password.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from typing import Final, NamedTuple

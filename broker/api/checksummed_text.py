@@ -1,7 +1,5 @@
 """Encodes bytes as URL-safe text for clients to send back, with a checksum that covers a scope."""
 
-from __future__ import annotations
-
 from binascii import a2b_base64, b2a_base64
 from typing import Final
 

@@ -1,7 +1,5 @@
 """What a broker knows about one connection of a client, in any protocol."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, Protocol
 
 from magnetar.admin.connection_values import ClientInfo

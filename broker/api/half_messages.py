@@ -4,8 +4,6 @@ A half message is a delayed message whose delivery time is in a reserved range, 
 ahead. Its offset in that range is the time from which its decision is overdue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple

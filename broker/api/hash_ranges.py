@@ -1,7 +1,5 @@
 """The ranges of key hashes that a consumer or reader chooses for itself, with Pulsar's hash."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import islice, pairwise

@@ -3,8 +3,6 @@
 Any other name is a user's, even if it begins with `__`. These names are part of the stored format.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

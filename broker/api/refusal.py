@@ -1,7 +1,5 @@
 """An error that carries the code of one wire protocol."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from magnetar.errors import MagnetarError

@@ -1,7 +1,5 @@
 """Size limits for consumer names, producer properties and error texts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

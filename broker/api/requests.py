@@ -1,7 +1,5 @@
 """The requests, responses and callbacks of a broker, independent of any protocol."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum

@@ -1,7 +1,5 @@
 """What a topic's partitions ask each other about schedule keys (N4)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, NamedTuple
 

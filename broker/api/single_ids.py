@@ -3,8 +3,6 @@
 They have the batch index in their upper bits. Applications log them, so every port accepts them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 INDEX_SHIFT: Final = 40

@@ -5,8 +5,6 @@ engine busy for hours. This module uses RE2, which does not backtrack. RE2 suppo
 backreferences nor look-around.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import re2

@@ -1,7 +1,5 @@
 """The identity and the state of a transaction, which each topic that it uses knows."""
 
-from __future__ import annotations
-
 import re
 from enum import IntEnum
 from typing import Final, NamedTuple

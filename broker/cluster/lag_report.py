@@ -1,7 +1,5 @@
 """Writes the replication lag of a broker's topics to the metadata, for `cluster health`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -5,8 +5,6 @@ the broker that would become its owner if it has none or if the owner refuses co
 broker takes the partition over when a request arrives. A wrong answer only makes clients ask again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

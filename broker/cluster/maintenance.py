@@ -4,8 +4,6 @@ It runs periodic maintenance and applies changed policies. It also resumes dispa
 because the metadata store did not respond.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Calls the owners of several topics with one request per broker, and replaces a dead owner."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 
 from broker.cluster.leaders import Leaders

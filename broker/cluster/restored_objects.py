@@ -4,8 +4,6 @@ Bookies cannot repair a ledger that they have deleted, and stop trying only once
 recorded its object. Each broker does that for its own topics. `doctor` shows the rest.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Final

@@ -4,8 +4,6 @@ Only `TopicRegistry` may call the loader. The registry ensures that a topic is n
 once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

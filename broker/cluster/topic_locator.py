@@ -6,8 +6,6 @@
 This module checks no permissions. `Broker` does that before it calls the locator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace

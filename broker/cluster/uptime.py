@@ -3,8 +3,6 @@
 Nothing counts as unused during an outage, because no client could have used it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

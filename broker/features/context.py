@@ -1,7 +1,5 @@
 """What the requests of a feature may use of their broker."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from random import Random
 

@@ -1,7 +1,5 @@
 """This cluster's name and its peer clusters, kept up to date by a watch on the metadata store."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection

@@ -3,8 +3,6 @@
 A connection uses only the addresses and credentials that are registered for that cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from random import Random

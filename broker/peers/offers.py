@@ -3,8 +3,6 @@
 A name is that of a tenant, a tenant/namespace, or a topic in full.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import defaultdict

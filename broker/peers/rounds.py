@@ -5,8 +5,6 @@ The third compares digests with the peer, and sends what differs, for example af
 restore. A change therefore waits neither for a timer nor for such a repair.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from bisect import bisect_right

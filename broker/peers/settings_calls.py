@@ -3,8 +3,6 @@
 A batch is one call, but a namespace with too many grants and ACLs for one is sent in parts.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from contextlib import suppress

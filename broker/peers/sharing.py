@@ -7,8 +7,6 @@ brokers run exchanges for a while.
 Both sides read through the cache, so a comparison without changes reads no metadata.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Logs a client in, and enters its connection in the register with its latest credentials."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """TLS for the ports that serve gRPC."""
 
-from __future__ import annotations
-
 import ssl
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The interface between a broker process and the handlers that serve its protocols."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol

@@ -1,7 +1,5 @@
 """The port of a protocol handler. In permissive TLS mode, it also accepts plain connections."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Schemas that are defined in Avro: Pulsar's types AVRO, JSON and PROTOBUF."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from copy import copy
 from io import BytesIO

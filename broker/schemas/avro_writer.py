@@ -1,7 +1,5 @@
 """Encodes JSON values in Avro's binary form. The library's writer has no limit on its work."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from io import BytesIO
 from math import isfinite

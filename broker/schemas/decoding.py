@@ -3,8 +3,6 @@
 A payload names its schema by the version in its batch, or by the id in Confluent's prefix.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from base64 import b64decode, b64encode

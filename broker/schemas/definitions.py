@@ -1,7 +1,5 @@
 """Validates, identifies and compares the schemas of all types."""
 
-from __future__ import annotations
-
 import json
 from hashlib import blake2b
 from typing import Any, Final, Self

@@ -1,7 +1,5 @@
 """Compares two versions of a schema for people: by field, and by line."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from difflib import SequenceMatcher
 from typing import Final

@@ -1,7 +1,5 @@
 """Converts text that a person has typed to a payload of a topic's latest schema."""
 
-from __future__ import annotations
-
 import json
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Lists the fields of a valid schema of any type, each with its path and a description."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from itertools import islice

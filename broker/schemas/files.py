@@ -1,7 +1,5 @@
 """Converts between a schema and the text that people write: .proto, .avsc and JSON Schema files."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

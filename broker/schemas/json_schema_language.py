@@ -1,7 +1,5 @@
 """The type JSON_SCHEMA. Only references inside the document are followed, so none is fetched."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, Self
 from urllib.parse import unquote

@@ -1,7 +1,5 @@
 """The interface of a parsed schema, and the limits that bound the work on untrusted input."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final, Self
 

@@ -3,8 +3,6 @@
 Times and dates stay the numbers that are stored, so that a search can compare them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """The rules by which one version of a Protobuf message may be read as another."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

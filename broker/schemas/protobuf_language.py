@@ -3,8 +3,6 @@
 Confluent's clients register a whole file. Its definition has an empty message name.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from graphlib import TopologicalSorter
 from itertools import chain

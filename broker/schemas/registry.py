@@ -1,7 +1,5 @@
 """Registers and checks the schemas of topics. Any broker serves any topic, from the metadata."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace

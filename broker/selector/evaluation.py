@@ -12,8 +12,6 @@ the other operand:
 The result is unknown if a value is missing or cannot be parsed, and after a division by zero.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 import re

@@ -3,8 +3,6 @@
 Nodes are frozen and hold no source positions, so formatting does not affect equality.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum

@@ -1,7 +1,5 @@
 """Decides from their form whether one filter accepts every message that another accepts."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from broker.selector.expression import (

@@ -1,7 +1,5 @@
 """Reads values from a JSON payload, for expressions such as `body.order.id = 42`."""
 
-from __future__ import annotations
-
 import json
 
 from broker.selector.lexer import MAX_NUMBER_CHARACTERS

@@ -1,7 +1,5 @@
 """Splits a filter expression into tokens."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from enum import Enum

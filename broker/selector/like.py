@@ -3,8 +3,6 @@
 The pieces between the % signs are searched from left to right, once each.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

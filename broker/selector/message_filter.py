@@ -1,7 +1,5 @@
 """A consumer's filter: tags and an expression."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 

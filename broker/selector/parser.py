@@ -9,8 +9,6 @@ The basic syntax is that of release 0.3. The extended syntax adds the rest of Ro
 is tried second, so a valid basic expression keeps its meaning, even if it has `--` in it.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NoReturn
 

@@ -1,7 +1,5 @@
 """Parses a tag filter: `TagA || TagB`, or `*` for every message."""
 
-from __future__ import annotations
-
 from broker.selector.lexer import MAX_FILTER_CHARACTERS, FilterSyntaxError
 
 MAX_TAGS = 128

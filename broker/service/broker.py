@@ -6,8 +6,6 @@ Every request of a client is a method of `Broker` or of its `by_offset`, `transa
 `exchanges` or `mqtt`. `broker.api.requests` defines their types. Protocol handlers only translate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import replace
 from functools import partial

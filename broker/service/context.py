@@ -1,7 +1,5 @@
 """The dependencies that a broker receives from its process, a test or the simulator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from random import Random

@@ -3,8 +3,6 @@
 Each partition's owner does this, so that its members switch at the same moment.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The health checks of a broker process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

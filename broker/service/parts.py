@@ -1,7 +1,5 @@
 """Creates the components of a broker and connects them."""
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 

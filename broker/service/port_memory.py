@@ -1,7 +1,5 @@
 """Adds the shares of the ports to a broker's memory budget."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.settings import BrokerSettings

@@ -1,7 +1,5 @@
 """Limits, audits and runs redrives. A redrive republishes the messages of a dead-letter topic."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Final

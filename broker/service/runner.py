@@ -6,8 +6,6 @@ could then serve a second consumer. When the session is LOST, every topic is clo
 broker registers again when it has a new session.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """The objects that all topics of a broker share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 

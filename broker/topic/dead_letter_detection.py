@@ -4,8 +4,6 @@ The topic's name cannot be used, because any topic can be configured to receive 
 check works for topics that earlier releases wrote. Only a peer's dead letters need a record.
 """
 
-from __future__ import annotations
-
 from broker.topic.forwarding.forward_queue import is_forwarding
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.topic_state import TopicState

@@ -3,8 +3,6 @@
 Those topics must not be deleted as inactive, whether or not this one is loaded.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -6,8 +6,6 @@ work. Retention and compaction only know when they may have some. Such a time st
 maintenance has run after it, for as long as the topic stays as it was then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Creates the `Topic` objects of a broker, and their features."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from broker.topic.context import TopicContext

@@ -5,8 +5,6 @@ feature when a request opens it, or when the state ledger has one of its records
 not use a feature therefore pays nothing for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, ClassVar, cast
 

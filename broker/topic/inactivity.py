@@ -4,8 +4,6 @@ A use only forgets a time, and the next reading sets it. Times are therefore lat
 They are stored when the topic is unloaded or handed over, and start again after a crash.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from operator import itemgetter

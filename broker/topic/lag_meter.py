@@ -4,8 +4,6 @@ The hot paths only count. The broker's maintenance samples the totals, and a rat
 demand, over the same minute as those of `traffic`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ number of metric series is limited. Topics beyond the limit share one `Meters` o
 label. Every topic is therefore counted exactly once, and sums over all series stay correct.
 """
 
-from __future__ import annotations
-
 from broker.settings import MetricLimits
 from broker.topic.traffic import TrafficCounter
 from magnetar.runtime.clock import Clock

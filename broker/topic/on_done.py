@@ -1,7 +1,5 @@
 """Turns an operation with a completion callback into an awaitable."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 Such a producer prevents automatic resizes for a day, whichever broker owns the partition by then.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Marks where each layout epoch begins in a partition, and decides when a removed one can go."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """Finds what an automatic resize would harm in one partition. A manual resize ignores it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 from typing import Final

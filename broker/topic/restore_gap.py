@@ -1,7 +1,5 @@
 """Makes a topic skip offsets at its first load after a restore from a backup (M19)."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import replace
 from typing import Final

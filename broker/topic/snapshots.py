@@ -4,8 +4,6 @@ A snapshot is normally one more entry of the open state ledger, which needs no m
 no acknowledgement. *Compaction* writes it to a new ledger instead, and deletes the old ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

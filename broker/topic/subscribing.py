@@ -1,7 +1,5 @@
 """Opens the consumers of a topic, and creates and deletes its subscriptions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

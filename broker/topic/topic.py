@@ -5,8 +5,6 @@ error, which says that the outcome of its pending requests is unknown. The next 
 this broker, rebuilds the topic from durable storage.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Writes a topic's state to its state ledger, and recovers it from there."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Counting costs only two additions. The broker's periodic maintenance records sam
 A rate is computed on demand, by comparing the current totals with the oldest sample in the window.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from magnetar.admin.topic_values import Traffic

@@ -53,8 +53,6 @@ Shared with the servers:
 - `abridge`, `argument_range`, `epoch_time`: helpers for error messages and argument checks.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:

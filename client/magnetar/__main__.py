@@ -5,8 +5,6 @@ stopped while it is still starting. In a container the command is process 1, and
 a signal to process 1 unless there is a handler.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import os

@@ -1,7 +1,5 @@
 """Shortens oversized input in error messages."""
 
-from __future__ import annotations
-
 from typing import Final
 
 MAX_VALUE_CHARACTERS: Final = 600

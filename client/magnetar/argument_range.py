@@ -1,7 +1,5 @@
 """Checks numeric arguments of the SDK."""
 
-from __future__ import annotations
-
 from magnetar.errors import InvalidArgument
 
 

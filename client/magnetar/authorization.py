@@ -4,8 +4,6 @@ A Python distribution registers a provider as an entry point in the group `magne
 With `--authorization-provider NAME=ARGUMENT`, the broker calls that entry point with the argument.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal, Protocol, runtime_checkable
 

@@ -1,7 +1,5 @@
 """The limits of `Consumer.batch_receive`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from magnetar.errors import InvalidArgument

@@ -1,7 +1,5 @@
 """The client, which creates producers, consumers and readers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Lists of the clusters to replicate to, as given in a policy or a message."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Final

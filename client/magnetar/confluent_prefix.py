@@ -3,8 +3,6 @@
 A Protobuf value also has the position of its message type in the file, as a list of varints.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from magnetar.varint import varint

@@ -7,8 +7,6 @@ code calls such a set a level. The newest set has the prefix `dead_letter.`, the
 `dead_letter.before.`, and so on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache

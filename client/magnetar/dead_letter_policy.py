@@ -1,7 +1,5 @@
 """The policy that moves repeatedly failing messages to a dead-letter topic."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from magnetar.errors import InvalidArgument

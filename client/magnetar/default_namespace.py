@@ -1,7 +1,5 @@
 """Lets a client use another namespace in place of `public/default`, which short names mean."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Enumerations for the options of producers, consumers and servers."""
 
-from __future__ import annotations
-
 from enum import Enum, StrEnum
 
 from magnetar.errors import InvalidArgument

@@ -1,7 +1,5 @@
 """Converts a `datetime` to the milliseconds since the epoch that brokers use."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from magnetar.errors import InvalidArgument

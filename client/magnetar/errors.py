@@ -52,8 +52,6 @@ The hierarchy is::
             └── DiskFailure        fatal; the process must exit
 """
 
-from __future__ import annotations
-
 from magnetar.abridge import abridged
 
 

@@ -1,7 +1,5 @@
 """Makes control characters visible, so that a user's text cannot disturb a terminal or a page."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ A Python distribution registers a provider as an entry point in the group `magne
 With `--authentication-provider NAME=ARGUMENT`, the broker calls that entry point with the argument.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from typing import Final, Protocol, runtime_checkable

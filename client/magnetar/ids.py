@@ -1,7 +1,5 @@
 """Distinct types for identifiers, so that the type checker catches mix-ups."""
 
-from __future__ import annotations
-
 from typing import Final, NewType
 
 LedgerId = NewType("LedgerId", int)

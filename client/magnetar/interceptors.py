@@ -3,8 +3,6 @@
 If an interceptor raises an exception, the exception is logged and the message continues unchanged.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Received messages. A `Message` points into its batch, and copies data only on access."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

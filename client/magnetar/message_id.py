@@ -1,7 +1,5 @@
 """Message ids: partition, ledger, entry and batch index."""
 
-from __future__ import annotations
-
 import re
 import struct
 from dataclasses import dataclass, fields

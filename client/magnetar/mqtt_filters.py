@@ -1,7 +1,5 @@
 """MQTT's topic filters, and the grants that confine a role to them."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Key hashes that match those of Pulsar's clients. They have 31 bits and are never negative."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A message that is about to be sent, as interceptors and message routers see it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import NamedTuple

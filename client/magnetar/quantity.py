@@ -5,8 +5,6 @@ precede a unit. K, M, G and T are powers of 1024, as in Pulsar, Docker and syste
 followed by `B`, `iB` or nothing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The delays before a failed message is redelivered."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta

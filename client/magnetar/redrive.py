@@ -5,8 +5,6 @@ exactly once, even across crashes. Only then does it acknowledge the dead letter
 requests the move, which is called a redrive, and reports its progress.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace

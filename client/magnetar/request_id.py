@@ -4,8 +4,6 @@ A call carries its id in the header `x-request-id`. A batch of messages carries 
 process computes the same id from the batch's checksum and first sequence id.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The name of a delayed message, which travels as a reserved property."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The ids of delayed messages."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 

@@ -11,8 +11,6 @@ Example::
     await producer.send(Order(id=17))
 """
 
-from __future__ import annotations
-
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Schemas as the registry stores them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 Each check raises ValueError. It first looks for a cheap sign, so that few values are encoded twice.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import deque

@@ -16,8 +16,6 @@ set; tests and the simulator construct the classes with any values.
 A plain field with a number is an internal limit, which operators neither see nor set.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from collections.abc import Iterator, Mapping

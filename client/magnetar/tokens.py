@@ -5,8 +5,6 @@ secret uses HS256, an RSA key RS256, a P-256 key ES256, and an Ed25519 key EdDSA
 the server dependencies.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """Topic names in their full and short forms."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from functools import lru_cache

@@ -4,8 +4,6 @@ This module needs the extra `magnetar[tracing]`. Names and attributes follow Ope
 semantic conventions for messaging.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager

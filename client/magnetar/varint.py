@@ -1,7 +1,5 @@
 """The variable-length integer that Kafka, protobuf, MQTT and Confluent's prefix share."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Copies the ledgers of a cut to the store, except for the entries that the store already has."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace

@@ -5,8 +5,6 @@ meanwhile. Then all brokers pause, for as long as it takes to read the last chan
 state that a power failure of the whole cluster could have left.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

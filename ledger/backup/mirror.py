@@ -1,7 +1,5 @@
 """A copy of the metadata nodes that a backup contains."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Records where a restored cluster comes from, so that it finds the original's objects (O10)."""
 
-from __future__ import annotations
-
 from ledger.backup.manifest import Manifest, Summary
 from ledger.backup.mirror import topics_in
 from metadata.original import WHOLE, OriginalRepository

@@ -1,7 +1,5 @@
 """A broker's part in a cut (B1)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

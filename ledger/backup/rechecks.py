@@ -1,7 +1,5 @@
 """Decides which stored segments a backup reuses without reading them again (B6)."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence

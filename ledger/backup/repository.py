@@ -9,8 +9,6 @@ The backups of one series share their segments. A series is named after the clus
 last restore, so a restored copy of a cluster changes no backup of the original (B4).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from dataclasses import dataclass, fields

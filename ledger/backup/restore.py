@@ -5,8 +5,6 @@ them its own folder in an object store. Every step can be repeated, so a later r
 interrupted one.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace

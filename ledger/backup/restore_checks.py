@@ -1,7 +1,5 @@
 """The checks before a restore. They change nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

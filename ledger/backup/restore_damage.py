@@ -1,7 +1,5 @@
 """Adapts a damaged backup's manifest, so that its intact parts are restored and its topics load."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Reads the entries of a backup's ledgers, and finds the intact ones of a damaged ledger."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Runs a backup in a broker, and stores its progress where every broker can read it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

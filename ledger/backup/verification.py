@@ -1,7 +1,5 @@
 """Checks that a backup can be restored, by reading all of it. It needs no cluster."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Shares the blocks and indexes of objects between readers, within one memory budget (O5)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Hashable

@@ -6,8 +6,6 @@ A periodic sweep finds what a crash, a failed upload or a former owner has left.
 missing objects (O9).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence

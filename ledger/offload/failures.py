@@ -3,8 +3,6 @@
 A store's errors name its bucket, endpoint or folder, which are part of the brokers' set-up.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final, NamedTuple
 

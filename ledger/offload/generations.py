@@ -4,8 +4,6 @@ A generation is the time between two restores. It is named by the first ledger i
 restore, in hexadecimal, so the first one is "0" and later ones have higher numbers.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from functools import cached_property

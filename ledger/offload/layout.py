@@ -11,8 +11,6 @@
 The checksums of the blocks are in the index, so a block from another place fails its check.
 """
 
-from __future__ import annotations
-
 import struct
 from array import array
 from bisect import bisect_right

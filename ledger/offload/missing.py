@@ -1,7 +1,5 @@
 """Remembers the objects that topics name and that the sweeps do not find (O9)."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -4,8 +4,6 @@ They are in the original's folder, and no topic of this cluster names them. A ge
 original is named like its series of backups: its cluster's id, and then its last restore, if any.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field

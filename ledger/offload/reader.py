@@ -1,7 +1,5 @@
 """Reads the entries of an offloaded ledger through the broker's cache."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Finds a ledger's object without the help of a topic's record (O7)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import NamedTuple
 

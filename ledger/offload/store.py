@@ -8,8 +8,6 @@ changes when the metadata is restored, because the restored cluster may be a cop
 runs (O6).
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator

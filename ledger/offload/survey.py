@@ -1,7 +1,5 @@
 """Compares the objects in the store with the topics. The sweep, `fsck` and adoption share this."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Uploads, reads and verifies one object. Offloading, backups and `fsck` share this code."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress

@@ -5,8 +5,6 @@ loop that serves many readers uses `ColdReads`. The choice applies to all reads 
 in the block, at any depth, but not to the tasks that it starts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Container, Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager

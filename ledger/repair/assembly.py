@@ -1,7 +1,5 @@
 """Puts the parts of repair together, for a bookie or an operator's command."""
 
-from __future__ import annotations
-
 from random import Random
 
 from ledger.bookie_client import BookieClient

@@ -1,7 +1,5 @@
 """Verifies one bookie's copy of a fragment, and fills its gaps from the other bookies."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ one. Only the writer may change the last fragment of an open ledger, and only th
 may change a ledger in recovery.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

@@ -4,8 +4,6 @@ A move must put entries in more racks, and also spread the ensemble more evenly 
 `ledger.placement` minimizes. So moving ends, and a newly placed ensemble needs no move.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import lru_cache
 from random import Random

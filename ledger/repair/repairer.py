@@ -1,7 +1,5 @@
 """Repairs one ledger by copying its entries first, and then updating its metadata."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import replace

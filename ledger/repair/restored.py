@@ -9,8 +9,6 @@ entries if a bookie had been removed, or wrongly replied "no such entry". So whi
 remain, no bookie may be removed, and a bookie that has lost data must not give that reply.
 """
 
-from __future__ import annotations
-
 from ledger.repair.assembly import RepairParts
 from ledger.repair.copying import RepairIncomplete
 from metadata.restorations import Restorations

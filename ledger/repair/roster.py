@@ -1,7 +1,5 @@
 """Tracks which bookies are running, which are expected back, and which must be replaced."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

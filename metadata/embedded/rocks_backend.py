@@ -10,8 +10,6 @@ The keys are:
 Values are raw bytes after a format byte, and are never pickled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from concurrent.futures import ThreadPoolExecutor

@@ -12,8 +12,6 @@ opens for another process. It survives a restart of the store, and ends after a 
 heartbeat.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -9,8 +9,6 @@ breaks after the request was sent, the call raises ConnectionLoss. The server ma
 that request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """One connection to a served metadata store: sends requests and matches the replies."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

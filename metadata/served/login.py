@@ -6,8 +6,6 @@ Each side proves that it knows the password, without sending it::
     client -- LOGIN(proof)     --> server, which replies with its own proof
 """
 
-from __future__ import annotations
-
 import hmac
 from random import SystemRandom
 from typing import Final

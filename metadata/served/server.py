@@ -1,7 +1,5 @@
 """Serves an embedded store to other processes of the machine."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

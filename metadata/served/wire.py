@@ -12,8 +12,6 @@ A connection begins with the login requests, if any, followed by HELLO. The valu
 and its version field holds the protocol version.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """Checks and changes the ZooKeeper ACLs of a running cluster's nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Each read or write gets the outcome that it would have had without batching.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections import deque

@@ -5,8 +5,6 @@ thread. Each of these steps releases the interpreter lock, and must win it back 
 Encoding, decoding and error handling remain kazoo's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -7,8 +7,6 @@
 - kazoo does not report the negotiated session timeout. Here it is passed to a callback.
 """
 
-from __future__ import annotations
-
 import logging
 import select
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ stopped container can take ten seconds to fail. That delay would make every proc
 session.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import socket

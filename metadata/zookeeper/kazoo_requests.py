@@ -4,8 +4,6 @@ Those methods normalize each path three times, and create a condition variable f
 paths here are already checked, and no thread waits for a result.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any, Final

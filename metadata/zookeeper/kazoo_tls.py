@@ -5,8 +5,6 @@ authorities. Second, kazoo waits for the socket to become readable even if decry
 already buffered. Those replies are then delayed until the next ping.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable
 from typing import Any

@@ -8,8 +8,6 @@ Background requests have a lower priority: one background request is sent for ev
 requests. An example is the renewal of thousands of watches after a reconnect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

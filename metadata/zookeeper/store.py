@@ -15,8 +15,6 @@ Each heartbeat reads the root's ACL again, so that a changed ACL applies to new 
 restart.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """The access control options that several server commands share."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`magnetar backup`, which has a broker back up the cluster."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from typing import TYPE_CHECKING, Annotated, Final

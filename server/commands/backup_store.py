@@ -1,7 +1,5 @@
 """`magnetar backup list` and `verify`, which read a store without a cluster."""
 
-from __future__ import annotations
-
 import shlex
 from typing import TYPE_CHECKING, Annotated, Final
 

@@ -1,7 +1,5 @@
 """`magnetar fsck`, `cluster health`, `targets` and `decommission`, built on `server.tools`."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from typing import TYPE_CHECKING, Annotated

@@ -1,7 +1,5 @@
 """`magnetar config`, which shows the settings of servers and their sources."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """`magnetar ledger`, which reads one ledger directly from the bookies or the object store."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Annotated
 

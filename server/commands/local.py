@@ -1,7 +1,5 @@
 """`magnetar local`, built on `server.local`."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Iterator, Sequence

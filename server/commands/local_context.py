@@ -1,7 +1,5 @@
 """The saved context of a local cluster. A context that the user has saved or changed stays."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Prints the end of several log files, and follows them."""
 
-from __future__ import annotations
-
 import mmap
 import time
 from collections.abc import Sequence

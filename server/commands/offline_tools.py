@@ -1,7 +1,5 @@
 """`magnetar bookie scan` and the tools of `magnetar metadata`, for stopped servers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

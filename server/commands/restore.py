@@ -1,7 +1,5 @@
 """`magnetar restore`, built on `server.tools.restore`."""
 
-from __future__ import annotations
-
 import shlex
 from enum import StrEnum
 from pathlib import Path

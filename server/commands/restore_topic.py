@@ -1,7 +1,5 @@
 """`magnetar backup restore-topic`, which has a broker restore one topic."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING, Annotated, Final
 

@@ -1,7 +1,5 @@
 """The commands of the servers. `server.parts` and `server.storage_parts` run the servers."""
 
-from __future__ import annotations
-
 import gc
 import os
 from pathlib import Path

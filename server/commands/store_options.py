@@ -1,7 +1,5 @@
 """The options that name the object stores. `server.object_stores` opens the stores."""
 
-from __future__ import annotations
-
 import inspect
 from typing import Annotated, Final
 

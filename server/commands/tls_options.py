@@ -1,7 +1,5 @@
 """The options of server commands for TLS and for logging in to the metadata store."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from magnetar.cli.operating.option_groups import option, text

@@ -3,8 +3,6 @@
 `magnetar.cli.command_table.SERVER_COMMANDS` must have the first word of each.
 """
 
-from __future__ import annotations
-
 import typer
 
 from server.commands import backup, config, ledger_tools, local, restore, upgrade, users

@@ -1,7 +1,5 @@
 """`magnetar cluster upgrade`, built on `server.upgrade`."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import typer

@@ -1,7 +1,5 @@
 """`magnetar users`, which maintains the password file for `--users-file`."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Annotated

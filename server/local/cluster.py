@@ -1,7 +1,5 @@
 """The operations of `magnetar local`, on a cluster whose servers outlive the command."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence

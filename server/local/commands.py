@@ -1,7 +1,5 @@
 """The command lines of the servers of a cluster on this machine."""
 
-from __future__ import annotations
-
 import os
 import sys
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A process counts as running only while it locks its pid file. A pid that another
 since, for example after a reboot, is therefore not signalled.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """The folder that has a local cluster's layout, data, logs and pid files."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """The servers of a local cluster, their ports, and the quorums that suit their number."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Final

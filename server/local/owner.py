@@ -1,7 +1,5 @@
 """Looks up the broker that serves a topic, as a client does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Free ports on this machine."""
 
-from __future__ import annotations
-
 import atexit
 import random
 import socket

@@ -5,8 +5,6 @@ metadata`, the given `zookeeper`, or the caller's at `metadata_url`. The process
 or with the program.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Child processes, which are stopped only by their id. Those of `start` end with their parent."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Writes a local cluster's name, quorums and peers to its metadata, which needs no broker."""
 
-from __future__ import annotations
-
 from server.cluster_commands import initialize_metadata
 from server.local.layout import Layout
 from server.security import Security

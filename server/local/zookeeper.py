@@ -1,7 +1,5 @@
 """Finds Java and ZooKeeper's jars, and configures one server on the loopback interface."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Connects a command to the metadata and the bookies."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager

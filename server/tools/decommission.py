@@ -4,8 +4,6 @@ The bookies copy the data themselves, and this command only waits until they fin
 therefore be interrupted and run again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass

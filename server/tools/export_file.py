@@ -4,8 +4,6 @@ node, and a checksum.
 The checksum ignores the JSON layout, so the file may be reformatted.
 """
 
-from __future__ import annotations
-
 import json
 from hashlib import sha256
 from pathlib import Path

@@ -4,8 +4,6 @@ The cluster keeps changing during the check, so a problem is reported only if a 
 confirms it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 It applies the rules of `magnetar doctor` for servers. Unlike `fsck`, it reads no entries.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from broker.service.doctor.server_rules import Servers, of_peer, of_servers

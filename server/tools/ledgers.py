@@ -1,7 +1,5 @@
 """Shows one ledger, without fencing it. A missing ledger raises LedgerNotFound."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import Final

@@ -1,7 +1,5 @@
 """Checks the log files of a stopped bookie, without its index or the metadata."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from dataclasses import dataclass, field

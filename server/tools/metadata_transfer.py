@@ -1,7 +1,5 @@
 """Moves the metadata of a stopped cluster to another store, or marks it as restored."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace

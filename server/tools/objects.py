@@ -1,7 +1,5 @@
 """Checks the objects of offloaded ledgers for `fsck`, while the cluster keeps changing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Final

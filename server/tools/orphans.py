@@ -4,8 +4,6 @@ A ledger is orphaned if no topic lists it. The broker that created the ledger ma
 to a topic. An orphan is deleted only when that is no longer possible.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

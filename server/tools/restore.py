@@ -1,7 +1,5 @@
 """Restores a backup into a standalone's folder or into a cluster."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

@@ -1,7 +1,5 @@
 """Adapts a backup's metadata to the cluster that it is restored into, without I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache

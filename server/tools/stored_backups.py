@@ -1,7 +1,5 @@
 """Opens the store that a command names, and chooses a backup in it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

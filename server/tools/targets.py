@@ -1,7 +1,5 @@
 """Lists the servers in the format of Prometheus's file-based discovery."""
 
-from __future__ import annotations
-
 from ledger.repair.assembly import RepairParts
 from metadata.brokers import BrokerRepository
 

@@ -3,8 +3,6 @@
 It stores no progress. A repeated run sees which program each process runs, and so continues.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

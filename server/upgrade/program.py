@@ -4,8 +4,6 @@ Each release has its own virtual environment. A running server therefore keeps t
 may still import, and a release that is refused has changed nothing.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 The hidden option `--check` of both commands runs this, and prints the `Server` as JSON.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Lets one server of the cluster restart at a time, and only when the others can spare it."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import socket

@@ -1,7 +1,5 @@
 """Reads and restarts the systemd units of this host's brokers and bookies."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

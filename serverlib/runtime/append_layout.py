@@ -11,8 +11,6 @@ A write with `O_DSYNC` needs only one system call. But some kernels sync before 
 size, and some file systems ignore the flag. Such writes are followed by a sync instead (R30).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

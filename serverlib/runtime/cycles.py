@@ -8,8 +8,6 @@ that no code can reach it. The work is proportional to the closed object, not to
 A short-lived object needs none of this, because Python frees it with the other young objects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

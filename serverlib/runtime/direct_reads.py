@@ -5,8 +5,6 @@ processor time as the read itself. What is read again goes through the page cach
 subscriptions do not each load the device.
 """
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

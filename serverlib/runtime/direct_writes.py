@@ -4,8 +4,6 @@ All calls block, and raise OSError. Where the file system or the operating syste
 writes, the same writes go through the page cache.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import mmap

@@ -6,8 +6,6 @@ to the loop in one `call_soon_threadsafe`. A second thread deletes files, so tha
 wait for deletions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

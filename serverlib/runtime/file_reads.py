@@ -5,8 +5,6 @@ the device, which is cheaper than a switch of threads. All other reads run on th
 `direct_reads` has the large ones that bypass the page cache.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

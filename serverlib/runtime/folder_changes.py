@@ -4,8 +4,6 @@ Syncing a file does not sync its entry in the folder. The simulator runs the sam
 own disk, where a power cut undoes each change of a folder that was not synced.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final, Protocol

@@ -4,8 +4,6 @@ Each store has its own daemon threads, so a network file system that hangs block
 lookup, and does not keep the process from exiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

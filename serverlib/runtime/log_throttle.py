@@ -1,7 +1,5 @@
 """Limits repeated log messages, such as those about clients that connect to the wrong port."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cachetools import TTLCache

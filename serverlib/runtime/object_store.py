@@ -4,8 +4,6 @@ A key is a path with `/` between its parts, relative to the store's root. Caller
 once, because some stores ignore the conditions of a put. They also check all bytes that they read.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, AsyncIterator, Collection
 from dataclasses import dataclass
 from typing import Final, Protocol

@@ -5,8 +5,6 @@ reads ahead only for one descriptor that is read in order, whereas the readers o
 take turns in a file, on several threads.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Opens listening sockets for IPv4 and IPv6, and explains why a port cannot be opened."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """Finds the access keys for an S3-compatible store, in a file or in AWS's environment variables."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ obstore signs, sends and receives on its own threads, without the GIL. It sends 
 without copying them, and a get copies its bytes once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import math

@@ -10,8 +10,6 @@ Frames sent in one iteration of the event loop are combined into one write. The 
 before the body is buffered, so a peer that speaks another protocol cannot use up memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

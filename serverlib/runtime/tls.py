@@ -5,8 +5,6 @@ certificate needs no restart. Changed files are used only after they pass an in-
 handshake.
 """
 
-from __future__ import annotations
-
 import logging
 import ssl
 import threading

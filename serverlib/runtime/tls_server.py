@@ -5,8 +5,6 @@ on one port, nor replace its TLS context after a certificate is renewed. This se
 accepts the sockets itself and then hands them to the event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

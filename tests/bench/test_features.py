@@ -1,7 +1,5 @@
 """The benchmark of features."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The control groups of the benchmarks, on a folder that imitates them, and their checks."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from pathlib import Path

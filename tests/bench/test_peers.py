@@ -1,7 +1,5 @@
 """The comparison with other systems: its load, its measurement and its report."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from argparse import Namespace

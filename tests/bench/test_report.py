@@ -1,7 +1,5 @@
 """The report of benchmark results."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A garbage collector, and metadata that a test controls."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """A bookie's storage on a real disk, and a program that writes to it until it is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

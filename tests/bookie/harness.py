@@ -1,7 +1,5 @@
 """A bookie's storage on an in-memory disk, with crashes and restarts."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -1,7 +1,5 @@
 """An in-memory disk that can tear writes, corrupt data, fill up and fail on demand."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The metadata and the disk of one bookie, and requests to it."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

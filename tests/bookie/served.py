@@ -1,7 +1,5 @@
 """A bookie's server on a port, and a client that sends it frames."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

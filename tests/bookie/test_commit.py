@@ -1,7 +1,5 @@
 """The commits of a bookie on real files: what they cost, and what a stalled sync delays."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

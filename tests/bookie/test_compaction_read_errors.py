@@ -1,7 +1,5 @@
 """No read error, lasting or passing, makes compaction lose a live entry or a ledger's state."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from collections.abc import Callable

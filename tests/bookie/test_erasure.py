@@ -1,7 +1,5 @@
 """A bookie confirms an erasure only when no file has an entry of a deleted ledger (R28)."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import random

@@ -1,7 +1,5 @@
 """The effects of crashes, corruption, and full or failing disks on a bookie's storage."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import random

@@ -1,7 +1,5 @@
 """A read with a stripe filter skips the other entries, and ends at a missing one of its own."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 

@@ -1,7 +1,5 @@
 """A full disk can be emptied, because space is reserved for consuming and deleting (I25)."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 

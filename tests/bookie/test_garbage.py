@@ -1,7 +1,5 @@
 """Garbage collection and compaction keep all live data and never bring deleted data back."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import random

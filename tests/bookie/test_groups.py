@@ -1,7 +1,5 @@
 """A group is one record, and behaves like its entries in reads, restarts and compactions (R22)."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Cookies: a bookie runs on its own disk or not at all (R17)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 

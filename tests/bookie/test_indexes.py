@@ -1,7 +1,5 @@
 """Both indexes return the same results, and the RocksDB index loses only unflushed writes."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import random

@@ -1,7 +1,5 @@
 """Records are indexed after they were acknowledged, and nothing overlooks them meanwhile (R24)."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A whole bookie on an embedded metadata store."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

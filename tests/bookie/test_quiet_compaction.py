@@ -1,7 +1,5 @@
 """A quiet bookie frees its active file, and ordinary deletion copies little."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 

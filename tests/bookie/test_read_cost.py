@@ -1,7 +1,5 @@
 """Reading a backlog of large entries: lookups in the index, copies and damage."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Real files, real RocksDB, a real kill -9."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """The stored formats: round trips, golden bytes, and parsers that refuse anything else."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A request has adds of many ledgers, each with its own outcome (R23)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

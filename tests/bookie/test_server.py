@@ -1,7 +1,5 @@
 """The wire over real TCP: handshake, pipelining, hostile and slow peers."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

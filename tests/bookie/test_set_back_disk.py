@@ -1,7 +1,5 @@
 """A disk that was restored to an earlier state is detected at the next start (R17)."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

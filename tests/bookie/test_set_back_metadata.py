@@ -1,7 +1,5 @@
 """Bookies detect metadata that were restored from a backup (R1, R19)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from dataclasses import replace

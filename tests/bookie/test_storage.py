@@ -1,7 +1,5 @@
 """Rules of adds, reads and fences."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import tracemalloc

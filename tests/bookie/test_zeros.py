@@ -1,7 +1,5 @@
 """Zeros and torn writes are not taken for damage, nor damage for them (R25)."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Brokers of one world with the admin API, connected directly or through gRPC."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from types import SimpleNamespace

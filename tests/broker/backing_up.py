@@ -1,7 +1,5 @@
 """Backs up a `World`, and restores it into another."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

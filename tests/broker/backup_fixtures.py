@@ -1,7 +1,5 @@
 """The source and the target of a backup, and what tests compare between them."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.requests import InitialPosition

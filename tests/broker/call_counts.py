@@ -1,7 +1,5 @@
 """Counts the function calls that a message causes."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import Counter

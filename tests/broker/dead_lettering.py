@@ -1,7 +1,5 @@
 """Makes dead letters, and reads them back."""
 
-from __future__ import annotations
-
 from broker.api.requests import InitialPosition
 from broker.topic.forwarding.dead_letters import TopicDeadLetters
 from broker.topic.forwarding.forward_queue import ForwardQueue

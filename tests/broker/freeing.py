@@ -1,7 +1,5 @@
 """Checks that objects are freed without the garbage collector."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import weakref

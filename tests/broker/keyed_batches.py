@@ -1,7 +1,5 @@
 """Publishes numbered messages with keys."""
 
-from __future__ import annotations
-
 from tests.broker.world import Publisher
 from tests.support.waiting import eventually
 

@@ -1,7 +1,5 @@
 """A `Forwarder` that publishes to the brokers of a world without a network."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A topic with closed ledgers on a broker that has an object store."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from broker.topic.topic import Topic

@@ -1,7 +1,5 @@
 """Topics prepared for tests of retention and maintenance."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from broker.settings import BrokerLimits

@@ -1,7 +1,5 @@
 """A pull consumer that calls the broker directly."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from broker.api.requests import (

@@ -1,7 +1,5 @@
 """Steps of redelivery tests: publish, let time pass, change the owner."""
 
-from __future__ import annotations
-
 from broker.api.requests import SubscriptionKind
 from broker.topic.subscriptions.subscription import Subscription
 from tests.broker.world import Node, Publisher, World, settle

@@ -1,7 +1,5 @@
 """Dead letters to redrive, and the messages that arrive."""
 
-from __future__ import annotations
-
 from broker.topic.forwarding.redrive import RedriveRequest
 from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.entry import EntryView, parse_prefix

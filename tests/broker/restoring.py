@@ -1,7 +1,5 @@
 """Restores the metadata of a `World` whose bookies and objects stay as they are."""
 
-from __future__ import annotations
-
 from broker.service.administration.backups.unclaimed import Ledgers
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import EntryView, parse_prefix

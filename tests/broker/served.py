@@ -1,7 +1,5 @@
 """A broker behind gRPC on loopback, and a client that sends raw frames."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

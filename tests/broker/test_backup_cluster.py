@@ -1,7 +1,5 @@
 """Backups of three real brokers with TLS and access control, while everything changes."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace

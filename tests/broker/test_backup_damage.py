@@ -1,7 +1,5 @@
 """A backup notices damage to its store, and leaves an intact backup (B6)."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """A backup whose store, brokers or ledgers fail changes no other backup, and can be repeated."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

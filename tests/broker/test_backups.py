@@ -1,7 +1,5 @@
 """A backup is one moment of a running cluster, and restores into another."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

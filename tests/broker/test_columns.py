@@ -1,8 +1,6 @@
 """Every column of the entry format survives each way of copying a message, or is listed as
 dropped on purpose."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import fields
 from typing import Any

@@ -1,7 +1,5 @@
 """Guards the cost of deliveries and acknowledgements by counting Python calls, without a clock."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 
 import pytest

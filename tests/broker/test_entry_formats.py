@@ -1,7 +1,5 @@
 """Batches of version 2 work with every feature, and a client that cannot read them is refused."""
 
-from __future__ import annotations
-
 import grpc
 import pytest
 from crc32c import crc32c

@@ -3,8 +3,6 @@
 If one stays, something still refers to it, or a new cycle needs a call of `free_when_unused`.
 """
 
-from __future__ import annotations
-
 import weakref
 from contextlib import ExitStack, suppress
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """All brokers begin with new formats at the same time, ten minutes after the last old one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

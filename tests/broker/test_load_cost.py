@@ -4,8 +4,6 @@ A replay grows until the next snapshot, so each case compares the largest that a
 left, and then counts what a real load reads.
 """
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A whole broker on a real bookie: framed TCP, gRPC, HTTP, all on loopback."""
 
-from __future__ import annotations
-
 import random
 
 import aiohttp

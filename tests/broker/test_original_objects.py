@@ -1,7 +1,5 @@
 """A restored cluster adopts the original's objects, and frees them only after a takeover (O10)."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Guards the cost of single messages by counting Python calls, without a clock."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from functools import partial
 from itertools import count

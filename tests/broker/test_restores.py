@@ -1,7 +1,5 @@
 """A restore checks first, survives faults and interruptions, and repeats no id."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from itertools import count

@@ -1,7 +1,5 @@
 """Offloading, backups and `fsck` read ledgers with long stripes, also without one bookie."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Guards against lost speed that count frames, commits and metadata requests, without a clock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """A broker on loopback with an object store in memory, as its operators and tenants see it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reaches broker nodes over TLS."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

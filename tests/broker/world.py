@@ -1,7 +1,5 @@
 """Brokers in one process on in-memory metadata and bookies, with minimal clients."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Iterable

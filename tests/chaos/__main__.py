@@ -1,7 +1,5 @@
 """Break a cluster under load. The exit status is 0 if all checkers are clean, and 1 if not."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import importlib

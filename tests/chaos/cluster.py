@@ -4,8 +4,6 @@ A form only provides mechanisms. Waiting for readiness, firewall rules, damage t
 proof that a fault took effect are written once, on top of this interface.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass

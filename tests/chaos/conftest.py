@@ -1,7 +1,5 @@
 """A cluster of three ZooKeeper servers, three bookies and three brokers for each test module."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

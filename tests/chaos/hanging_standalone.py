@@ -5,8 +5,6 @@ Its other threads keep running, so the transport still responds to pings.
     python -m tests.chaos.hanging_standalone DATA PORT
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

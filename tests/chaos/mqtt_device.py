@@ -1,7 +1,5 @@
 """A paho client with a persistent session, which goes to the next broker when it loses one."""
 
-from __future__ import annotations
-
 import select
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """nginx as a gRPC proxy in front of a broker, with its own files and port."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Health probes of a node. A node that does not respond gives an empty result."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Sequence

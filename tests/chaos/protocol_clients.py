@@ -3,8 +3,6 @@
 `write` returns once the message is acknowledged. If it raises one of `ERRORS`, it is called again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import AsyncExitStack, ExitStack, closing, suppress

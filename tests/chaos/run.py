@@ -1,7 +1,5 @@
 """One run: start the clusters and their workloads, play scenarios, drain, and check."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """SeaweedFS from conda-forge, as an S3 server on loopback that checks signatures."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -1,7 +1,5 @@
 """A cluster and its workload, with the methods that scenarios use to observe both."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

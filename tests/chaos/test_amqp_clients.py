@@ -1,7 +1,5 @@
 """One AMQP connection loses, repeats and reorders nothing while the other servers are killed."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """An idempotent producer and a group lose, repeat and reorder nothing while brokers change."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from contextlib import ExitStack, closing

@@ -3,8 +3,6 @@
 `make soak` runs it. MINUTES sets its length, and SEED the faults.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -1,7 +1,5 @@
 """Every process of a site is killed under load, and comes back from its disks."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

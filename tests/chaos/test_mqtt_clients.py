@@ -1,7 +1,5 @@
 """Persistent sessions resume at another broker, whichever broker is killed."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 from threading import Event, Thread
 

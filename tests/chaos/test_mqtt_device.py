@@ -1,7 +1,5 @@
 """The MQTT client of the chaos tests must repeat no QoS 2 message by itself."""
 
-from __future__ import annotations
-
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A thousand connected devices go through a rolling restart, and then the owner is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """Pulsar's client loses and reorders nothing while servers are killed and drained."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack, suppress
 from threading import Event, Thread

@@ -1,7 +1,5 @@
 """A topic goes from 1 to 8, 2, 5 and 1 partitions under keyed load, while its owners are killed."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import AsyncExitStack, ExitStack, suppress

@@ -1,7 +1,5 @@
 """A cluster under load from all protocols is backed up, loses every disk, and is restored twice."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

@@ -3,8 +3,6 @@
 Ten million of them are the row `scheduled-killed` of `make bench`.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

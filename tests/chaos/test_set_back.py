@@ -1,7 +1,5 @@
 """Operators restore a disk from a snapshot, and copy a folder while it is in use (R17)."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Connections that go silent without being closed, because of a hung broker or a firewall."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

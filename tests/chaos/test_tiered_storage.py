@@ -3,8 +3,6 @@
 Then each protocol reads it, and a topic with the same messages that stayed on the bookies.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack, closing
 from hashlib import sha256

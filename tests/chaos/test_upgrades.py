@@ -1,7 +1,5 @@
 """A cluster under load is upgraded: from the previous release live, from older ones by a stop."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

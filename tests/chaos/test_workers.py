@@ -1,7 +1,5 @@
 """Workers as processes: killed in the middle of a job, or behind a proxy that cuts streams."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

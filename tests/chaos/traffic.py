@@ -1,7 +1,5 @@
 """Publishes numbered messages during faults, and compares the log with their receipts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Final

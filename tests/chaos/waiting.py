@@ -1,7 +1,5 @@
 """Bounded waiting, and the two ways in which a scenario does not pass."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

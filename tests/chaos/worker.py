@@ -3,8 +3,6 @@
 python -m tests.chaos.worker URL TOPIC HOW SECONDS_A_JOB KEEP_ALIVE_S
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Three real ZooKeeper servers on loopback, any one of which may die."""
 
-from __future__ import annotations
-
 import socket
 import time
 from pathlib import Path

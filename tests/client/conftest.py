@@ -1,7 +1,5 @@
 """Fixtures for an in-memory cluster and its client, and a real broker for the blocking SDK."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack
 

@@ -4,8 +4,6 @@ It tests the SDK against lost links, against lost, repeated and reordered receip
 responses to acknowledgements. It keeps every appended batch for tests to inspect.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Sequence

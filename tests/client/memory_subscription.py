@@ -4,8 +4,6 @@ They implement the real broker's guarantees in the simplest way, one message at 
 delay lasts until it has passed or a test calls `release`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass, field

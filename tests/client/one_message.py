@@ -1,7 +1,5 @@
 """Sends one message with a producer of its own."""
 
-from __future__ import annotations
-
 from magnetar.sync import Client
 
 

@@ -1,7 +1,5 @@
 """A real broker with a client, for tests of partitioned topics."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass

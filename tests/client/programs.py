@@ -1,7 +1,5 @@
 """Programs that use the SDK, each in a process of its own, as users run them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Invalid choices and positions are refused with a clear error, and never reinterpreted."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Programs whose tasks are all cancelled while they send and acknowledge."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import ConsumerType

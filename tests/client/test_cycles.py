@@ -1,7 +1,5 @@
 """A closed object keeps its attributes as long as any code can reach it."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 

@@ -1,7 +1,5 @@
 """The public SDK is documented, and its docstrings name the arguments that it takes."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import re

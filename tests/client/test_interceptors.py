@@ -1,7 +1,5 @@
 """Interceptors: what they see and change, and that their failures do no harm."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The SDK's limits take effect, are checked, and have the documented defaults."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Topic names, message ids, service URLs and what the package exports."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

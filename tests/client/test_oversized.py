@@ -1,7 +1,5 @@
 """Oversized messages and requests fail alone and at once, with a short error."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar.entry import Codec, encode_batch

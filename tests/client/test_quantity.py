@@ -1,7 +1,5 @@
 """Spans of time and sizes as people type them, and the commands that take them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

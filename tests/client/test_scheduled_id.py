@@ -1,7 +1,5 @@
 """Ids of scheduled messages: printed, parsed, kept."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar.errors import InvalidArgument

@@ -1,7 +1,5 @@
 """A schema delivers a value as it was sent, or refuses it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time
 from math import inf, nan

@@ -1,7 +1,5 @@
 """Typed messages: the schemas, and their use by every kind of producer and consumer."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Hand-edited files are UTF-8, and others are refused with the remedy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

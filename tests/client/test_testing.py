@@ -1,7 +1,5 @@
 """`magnetar.testing`, and the applications that the documentation shows."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

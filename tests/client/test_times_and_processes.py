@@ -1,7 +1,5 @@
 """The SDK accepts a datetime for a time, and tells the broker which process it is."""
 
-from __future__ import annotations
-
 import os
 from datetime import UTC, datetime, timedelta
 

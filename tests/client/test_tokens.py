@@ -1,7 +1,5 @@
 """Keys, and which tokens they accept."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 import time

@@ -1,7 +1,5 @@
 """One OpenTelemetry trace leads from the sender through the broker to the receiver."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """Helpers that keep tests of the SDK independent of the machine's speed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 

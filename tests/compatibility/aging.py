@@ -5,8 +5,6 @@
 It runs with the packages on the import path, which may be those of the last release.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

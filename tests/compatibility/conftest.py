@@ -1,7 +1,5 @@
 """Fixtures for the archive of each release, and for the metrics of the current tree."""
 
-from __future__ import annotations
-
 import asyncio
 import tarfile
 from pathlib import Path

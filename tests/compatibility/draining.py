@@ -1,7 +1,5 @@
 """Chooses the owner of all topics in a cluster of two brokers."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

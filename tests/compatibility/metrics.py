@@ -1,7 +1,5 @@
 """Collects the names and labels of the metrics that a cluster and a worker export."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Servers of the previous release, beside servers of this tree."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from itertools import permutations

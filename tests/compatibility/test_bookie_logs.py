@@ -1,7 +1,5 @@
 """A bookie opens the logs of every release, and the previous release opens those of this tree."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

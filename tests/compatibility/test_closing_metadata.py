@@ -1,7 +1,5 @@
 """A running cluster of the previous release closes its metadata, and is then upgraded."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The programs in the last release's cookbook and its pages in detail run with this tree."""
 
-from __future__ import annotations
-
 import re
 import sys
 

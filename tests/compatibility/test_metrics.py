@@ -1,7 +1,5 @@
 """The pages, the alert rules and the dashboards name the metrics that a running cluster has."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

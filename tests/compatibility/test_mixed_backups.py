@@ -1,7 +1,5 @@
 """Brokers of this tree and of the previous release take part in each other's backups."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import Client

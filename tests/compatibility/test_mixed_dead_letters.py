@@ -1,7 +1,5 @@
 """Dead letters at a site of this tree, beside a site of the previous release."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import Client, InitialPosition

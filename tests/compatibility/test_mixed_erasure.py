@@ -1,7 +1,5 @@
 """An erasure with real processes and ZooKeeper, while the bookies are upgraded."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import Client

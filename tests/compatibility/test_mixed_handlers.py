@@ -1,7 +1,5 @@
 """Handlers that keep the order after a failure, beside the previous release."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

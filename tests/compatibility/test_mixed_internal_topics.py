@@ -1,7 +1,5 @@
 """Internal topics in a cluster with a broker of this tree and one of the previous release."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

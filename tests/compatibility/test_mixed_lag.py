@@ -1,7 +1,5 @@
 """The lag, its pages and doctor in a cluster with a broker of the previous release."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import Client

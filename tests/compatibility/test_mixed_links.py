@@ -1,7 +1,5 @@
 """A site of this tree and one of the previous release replicate over a long link."""
 
-from __future__ import annotations
-
 import time
 from contextlib import AsyncExitStack
 from functools import partial

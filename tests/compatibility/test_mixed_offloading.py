@@ -1,7 +1,5 @@
 """Offloading beside a site of the previous release, and the commands after a real restore."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

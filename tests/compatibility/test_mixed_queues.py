@@ -1,7 +1,5 @@
 """Queues in a cluster with a broker of the previous release and one of this tree."""
 
-from __future__ import annotations
-
 import json
 from urllib.request import urlopen
 

@@ -1,7 +1,5 @@
 """Messages that are sent again, between an SDK and a broker of different releases."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """RocketMQ's groups in a cluster with a broker of the previous release and one of this tree."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import Client

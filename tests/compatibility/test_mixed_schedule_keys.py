@@ -1,7 +1,5 @@
 """Schedule keys beside a site or a broker of the previous release (N2)."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import permutations
 

@@ -1,7 +1,5 @@
 """Failovers with a site of the previous release, and the refusal of an older one."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Permissions of users in a cluster that still has a real broker of the previous release."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Transactions in a cluster that has a broker of this tree and one of the previous release."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import Client

@@ -1,7 +1,5 @@
 """The SDK of the previous release, from git, reads what other systems' clients have written."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A topic is restored from a backup that a real server of release 0.4.0 has written."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Each key that the previous release accepts still works, with the same default."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """A folder with an object store opens whole, and so does its backup: see `write_backup`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -1,7 +1,5 @@
 """A data folder of each release opens whole: written by `write_folder`, ended by a crash."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The partitioned topics of a release's data folder open whole: see `write_partitioned`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path

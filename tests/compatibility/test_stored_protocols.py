@@ -1,7 +1,5 @@
 """Groups, queues, sessions, transactions, schemas and compacted topics: see `write_protocols`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from functools import partial

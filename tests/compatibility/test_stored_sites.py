@@ -1,7 +1,5 @@
 """Two sites that a release wrote go on replicating, and can fail over: see `write_sites`."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from pathlib import Path

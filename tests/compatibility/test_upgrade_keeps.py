@@ -1,7 +1,5 @@
 """The last release and this tree each continue a copy of the same data, for over a year."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -7,8 +7,6 @@ limits, a share group, policies of queues, ledgers of retained messages and a ga
 The server ends with SIGKILL. `written.json` in the folder has the values that tests need.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -6,8 +6,6 @@ Run it with the tree of the release whose formats are to be kept. It ends itself
 a crash would, once everything is durable; `expected.json` in the folder says what is in it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

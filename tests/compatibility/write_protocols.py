@@ -6,8 +6,6 @@ Run it with the tree of the release whose formats are to be kept. The server sto
 and then ends with SIGKILL. `written.json` in the folder has the time, and the ids that tests need.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -6,8 +6,6 @@ Run it with the tree of the release whose formats are to be kept. The west stops
 east ends with SIGKILL. `ports.json` says at which ports they know each other.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

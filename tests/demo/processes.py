@@ -1,7 +1,5 @@
 """The demo's working folder and child processes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[2]

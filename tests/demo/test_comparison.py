@@ -1,7 +1,5 @@
 """The demonstration's check for lost, duplicated and reordered messages."""
 
-from __future__ import annotations
-
 import pytest
 
 from demo.comparison import Reading

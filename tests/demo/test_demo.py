@@ -1,7 +1,5 @@
 """The demonstration from end to end, with fewer flights."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The flights table as the demonstration reads it."""
 
-from __future__ import annotations
-
 import pytest
 
 from demo.flights import parse, row_number

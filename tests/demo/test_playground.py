@@ -1,7 +1,5 @@
 """`make playground` from its start to Ctrl-C."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """A mock of the Kubernetes API server, with as much as Helm needs to render a chart's `lookup`."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

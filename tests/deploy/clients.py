@@ -1,7 +1,5 @@
 """Clients with timeouts that are long enough for containers that are still starting."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from magnetar import AuthenticationToken

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from tests.deploy.project import build_images, engine_problem

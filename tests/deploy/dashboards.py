@@ -1,7 +1,5 @@
 """The queries of the Grafana dashboards."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

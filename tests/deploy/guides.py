@@ -1,7 +1,5 @@
 """The commands of the operating manual."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

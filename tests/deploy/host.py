@@ -1,7 +1,5 @@
 """A Compose cluster with all protocols, as the programs on the engine's machine use it."""
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

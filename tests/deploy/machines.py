@@ -1,7 +1,5 @@
 """Debian machines in namespaces, on a network of their own that has no route out. Needs root."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -3,8 +3,6 @@
 Images, commands, variables, secrets, DNS names, readiness probes and node ports are the chart's.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

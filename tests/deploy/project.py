@@ -1,7 +1,5 @@
 """Builds the images, and runs compose files under a project name of their own."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

@@ -1,7 +1,5 @@
 """A client without credentials. It prints, as JSON, what each port of a machine answers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Runs the image's scripts with stubs in place of the system's programs."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

@@ -5,8 +5,6 @@ It runs a unit's command with the unit's user, folders and environment, and does
 If HOST_FOLDER is set, the units' paths are below that folder, and they run as the caller.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

@@ -1,7 +1,5 @@
 """The alerts that fire in each situation, as promtool evaluates the shipped rules."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -3,8 +3,6 @@
 A script stands in for systemd, `cp` for `scp`, and the machines share one run of the installation.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """docker-compose.yml in a real engine. Skipped where none runs."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

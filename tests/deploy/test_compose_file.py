@@ -1,7 +1,5 @@
 """Checks of docker-compose.yml that need no engine."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

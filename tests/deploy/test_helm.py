@@ -1,7 +1,5 @@
 """The Helm chart: it matches the schemas of Kubernetes, and its pods form a cluster."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import socket

@@ -4,8 +4,6 @@ A host is a folder and a loopback address. `systemctl.py` stands in for systemd,
 release's unit files. The hosts share one ZooKeeper, and one installation of the new release.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

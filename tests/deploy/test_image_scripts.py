@@ -1,7 +1,5 @@
 """The scripts that build and start the containers, run without an engine."""
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

@@ -1,8 +1,6 @@
 """A real Prometheus scrapes a cluster with the shipped configuration, evaluates the alert rules,
 and has data for every panel of the dashboards."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Clients on the host use the Compose cluster through its proxies, in a real engine."""
 
-from __future__ import annotations
-
 import logging
 import resource
 import socket

@@ -1,7 +1,5 @@
 """The image's HAProxy configuration, run on loopback with stand-ins for two brokers."""
 
-from __future__ import annotations
-
 import asyncio
 import runpy
 import struct

@@ -1,7 +1,5 @@
 """The template units give each server of a host its own id, ports and folder."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from string import Template

@@ -1,7 +1,5 @@
 """two-sites.yml in a real engine."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import InitialPosition

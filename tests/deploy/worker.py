@@ -1,7 +1,5 @@
 """A worker in the test's own process, as a source of metrics."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial

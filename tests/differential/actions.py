@@ -1,7 +1,5 @@
 """Lists the actions of one system's steps, with the functions that choose their arguments."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple

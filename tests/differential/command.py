@@ -9,8 +9,6 @@ A difference that is not accepted is shrunk, and written to build/differential. 
 test, give the file a name that says what it shows, and move it to the system's folder `recorded`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """Compares observations, and reads the list of accepted differences."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

@@ -1,7 +1,5 @@
 """Finds the messages that the other system showed in a step, and Magnetar did not."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Stores steps with the other system's observations, one JSON line for each step."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Removes the steps that a difference does not need."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from tests.differential.subject import Step

@@ -1,7 +1,5 @@
 """A standalone Magnetar with access control, from any source tree."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What the differential test needs to know about one system."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence

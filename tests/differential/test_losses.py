@@ -1,7 +1,5 @@
 """No accepted difference hides a lost message."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from dataclasses import replace
 

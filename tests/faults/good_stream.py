@@ -1,7 +1,5 @@
 """A small cluster in this process, with a producer and a consumer that must stay undisturbed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

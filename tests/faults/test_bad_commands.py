@@ -1,7 +1,5 @@
 """An invalid command gives one clear line and an exit status, and leaves nothing half done."""
 
-from __future__ import annotations
-
 import gc
 import socket
 import subprocess

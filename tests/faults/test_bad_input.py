@@ -1,7 +1,5 @@
 """Bad input at any port gives its sender a clear error, and disturbs no other client."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

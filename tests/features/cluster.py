@@ -1,7 +1,5 @@
 """The cluster that a feature test is given, in either of its two forms."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from magnetar import Client

@@ -1,7 +1,5 @@
 """The `cluster` fixture, which runs in this process and, marked `slow`, as real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import AsyncIterator, Iterator

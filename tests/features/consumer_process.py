@@ -4,8 +4,6 @@ The program receives `--count` numbered messages, prints each number, and acknow
 multiples of `--spare`. Then it waits until it is killed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -1,7 +1,5 @@
 """Kills a bookie and a broker at random, again and again, and starts them anew."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

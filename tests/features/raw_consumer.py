@@ -3,8 +3,6 @@
 So every delivery and every response that it gets comes from that broker.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Reads a topic's log directly from the bookies, without a broker."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

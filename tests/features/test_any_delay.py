@@ -1,7 +1,5 @@
 """A delay may range from milliseconds to years."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A producer does not wait for consumers. `make bench` measures its latency beside them."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Everything is delivered at least once while owner, bookie and consumers are killed."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 from pathlib import Path

@@ -3,8 +3,6 @@
 Ten million, with latency, memory and rate, are measured by `make bench`.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

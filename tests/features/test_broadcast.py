@@ -3,8 +3,6 @@
 A broadcast member has its own position, which is durable under its name.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import Consumer, ConsumerType, InitialPosition

@@ -1,7 +1,5 @@
 """Many services get the same message."""
 
-from __future__ import annotations
-
 import asyncio
 
 from magnetar import Consumer, InitialPosition

@@ -1,7 +1,5 @@
 """Delayed messages come when they are due, never before, in the order of their times."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

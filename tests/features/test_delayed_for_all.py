@@ -1,7 +1,5 @@
 """Delayed messages for every type of subscription; cancelled, moved, listed and counted."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

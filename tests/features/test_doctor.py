@@ -1,7 +1,5 @@
 """For each seeded fault, the first line of `magnetar doctor` names the cause."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A handler bound to a topic fires; after a restart it goes on without loss."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

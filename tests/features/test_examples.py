@@ -1,7 +1,5 @@
 """A program for each classic use, run as it is written."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -3,8 +3,6 @@
 The back-off of 1, 5 and 30 s is a tenth of that here, and at full length in `make test-all`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

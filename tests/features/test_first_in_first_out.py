@@ -1,7 +1,5 @@
 """Strict order for each ordering key, while members change and the owner is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import defaultdict

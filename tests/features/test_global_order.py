@@ -4,8 +4,6 @@ The policy `global_order` promises it: such a topic has one log, also where topi
 by their first use.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

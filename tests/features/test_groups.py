@@ -1,7 +1,5 @@
 """A consumer group takes many topics, and refuses a member with an unrelated filter."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import Client, Consumer, ConsumerType, InitialPosition

@@ -1,7 +1,5 @@
 """Consumed messages are kept as the policy says, and the bookies free the space of the rest."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass

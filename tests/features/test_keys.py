@@ -1,7 +1,5 @@
 """A message's key picks its partition, and its messages stay in order."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 import pytest

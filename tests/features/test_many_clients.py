@@ -3,8 +3,6 @@
 The benchmark `many-clients` measures the broker's memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import resource
 from collections import Counter

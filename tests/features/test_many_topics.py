@@ -1,7 +1,5 @@
 """Several topics into one consumer, one topic to many, and new topics that match a pattern."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 import pytest

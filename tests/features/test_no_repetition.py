@@ -1,7 +1,5 @@
 """After a crash of consumer and owner only what was not acknowledged comes again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -4,8 +4,6 @@ That no eligible one is passed over is tested turn by turn in `tests/broker`; th
 measured by `make bench`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

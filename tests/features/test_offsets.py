@@ -1,7 +1,5 @@
 """Positions grow, are kept by the servers, and survive a restart."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import InitialPosition

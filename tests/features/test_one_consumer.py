@@ -1,7 +1,5 @@
 """A partition has one active consumer, even if two believe that they are active."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Order of a partition, of each producer and of a key, while the topic's owner is killed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 

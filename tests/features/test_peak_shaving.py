@@ -3,8 +3,6 @@
 The benchmark `peak-shaving` consumes the whole burst.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Message ids keep all 64 bits wherever they are carried."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.requests import MessagePosition

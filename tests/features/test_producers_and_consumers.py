@@ -1,7 +1,5 @@
 """A topic has many producers and consumers, a producer's program many topics."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Messages are pushed as permits allow, or pulled with a maximum count and wait."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """If a message is stored, so are all that were confirmed before it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

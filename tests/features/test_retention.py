@@ -4,8 +4,6 @@ After consumption, the live ledgers shrink to the retained size plus one ledger,
 files to 1.3 times that plus one file.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

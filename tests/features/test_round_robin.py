@@ -1,7 +1,5 @@
 """Messages without a key are spread over the partitions in turn."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

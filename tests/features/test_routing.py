@@ -1,7 +1,5 @@
 """A consumer that filters for tag A gets no byte of tag B, even from within a batch."""
 
-from __future__ import annotations
-
 import random
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 The benchmark `scaling-up` measures how soon the rate rises.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 

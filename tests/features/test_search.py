@@ -1,7 +1,5 @@
 """A search finds what a reader of every message would find, and changes nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

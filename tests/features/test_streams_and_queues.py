@@ -1,7 +1,5 @@
 """Streams and queues: every type of subscription, several of them on one topic at once."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import operator

@@ -1,7 +1,5 @@
 """Tags as `A || B`, and SQL92 conditions over properties, decided at the server."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import InitialPosition

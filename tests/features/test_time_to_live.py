@@ -1,7 +1,5 @@
 """Messages have a time to live: their own, their topic's or their namespace's."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A trace tells where a message is stored, and what each subscription and peer did with it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

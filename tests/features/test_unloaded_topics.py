@@ -1,7 +1,5 @@
 """The backlog of an unloaded topic stays in lists, metrics, charts and diagnoses."""
 
-from __future__ import annotations
-
 import math
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Each message is processed once, and only failed ones are delivered again."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

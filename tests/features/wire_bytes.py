@@ -1,7 +1,5 @@
 """The kernel's count of the bytes that this process has received from servers."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

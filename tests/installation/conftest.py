@@ -1,7 +1,5 @@
 """A clone of this tree, and the packages that are built from it."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

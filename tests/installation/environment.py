@@ -1,7 +1,5 @@
 """A new virtual environment and a working folder, both independent of this checkout."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

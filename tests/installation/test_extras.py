@@ -3,8 +3,6 @@
 The extra `server` is the subject of `test_installation`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Commands then run in a folder whose modules have the same names as the server packages.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

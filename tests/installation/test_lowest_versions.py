@@ -1,7 +1,5 @@
 """The SDK and the command line work with the lowest versions that pyproject.toml allows."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """On Python 3.15, the SDK works, and each way to the servers stops with the reason."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

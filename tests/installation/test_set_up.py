@@ -1,7 +1,5 @@
 """What `make demo` and `make playground` install in a fresh clone."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """One writer and one reader for each family of clients. A new protocol adds its family here."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from itertools import chain, islice

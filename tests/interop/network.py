@@ -1,7 +1,5 @@
 """A network namespace with only loopback, for programs that have ports and hosts written in."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

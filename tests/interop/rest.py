@@ -1,7 +1,5 @@
 """Calls the admin REST API, which Pulsar and Magnetar share."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import urllib.error

@@ -1,7 +1,5 @@
 """Runs the test suite of another project's client."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

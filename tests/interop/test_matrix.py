@@ -1,7 +1,5 @@
 """Each family of clients reads what each family wrote."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.broker.protocols.pulsar.cluster import new_topic, running_cluster

@@ -1,7 +1,5 @@
 """In-memory bookies with an in-memory embedded metadata store, for most tests of ledgers."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

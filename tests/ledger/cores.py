@@ -1,7 +1,5 @@
 """Small builders for tests of the cores without any I/O."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@
 event loop in the order of the calls, unless a bookie is held or down.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Drives the recovery state machine, and collects its effects."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ledger.recovery import LedgerRecovery, RecoveryState

@@ -1,7 +1,5 @@
 """A bookie whose responses a test decides, and a client of it."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

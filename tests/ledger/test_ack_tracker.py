@@ -1,7 +1,5 @@
 """The tracker of confirmed entries, against a model that counts naively (R5)."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Writes spread evenly over the bookies, also over those that join later."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """The stored formats of backups, against golden fixtures."""
 
-from __future__ import annotations
-
 import gzip
 from dataclasses import replace
 from pathlib import Path

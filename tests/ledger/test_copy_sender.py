@@ -1,7 +1,5 @@
 """The copies beyond the ack quorum are collected, and delay nobody (R26, R27). Time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, defaultdict
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Defects that BookKeeper and Pulsar had, each as a scenario that must end well here."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Quorums, write sets, coverage and placement."""
 
-from __future__ import annotations
-
 import random
 from itertools import combinations
 

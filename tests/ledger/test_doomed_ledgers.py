@@ -1,7 +1,5 @@
 """Ledgers that left a list are deleted in the end, whatever failed in between (M6, I20)."""
 
-from __future__ import annotations
-
 import pytest
 
 from ledger.managed_log import LogPolicy, ManagedLog

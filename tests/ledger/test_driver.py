@@ -1,7 +1,5 @@
 """Ledgers over bookies: the shells around the cores, with real metadata."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Only a bookie's explicit confirmation counts as an erasure (R28)."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

@@ -1,7 +1,5 @@
 """The framed client against a scripted bookie on a network in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

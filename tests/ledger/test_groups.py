@@ -1,7 +1,5 @@
 """What reaches a log together is one add per bookie, and each entry keeps its id (R22)."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The handshake of a link rejects peers that do not know the cluster key."""
 
-from __future__ import annotations
-
 from ledger.handshake import NONCE_BYTES, ClientHandshake, HandshakeState, ServerHandshake
 from ledger.wire import ReadLacRequest, Status, encode_read_lac
 from magnetar.errors import ConnectionFailed, InvalidFrame, Unauthorized

@@ -1,7 +1,5 @@
 """Loads finish: they are admitted by their work, and time out only without progress."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """The managed log: order, rolls, takeovers, trimming, and fencing for good (M1-M3, M6, M10)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The fake bookies keep the rules a real one keeps (R9, R16)."""
 
-from __future__ import annotations
-
 from ledger.wire import AddRequest, ReadLacRequest, ReadRequest, Status
 from magnetar.ids import EntryId, LedgerId
 from tests.ledger.memory_bookies import MemoryBookie

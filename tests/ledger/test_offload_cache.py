@@ -1,7 +1,5 @@
 """The memory budget of cold reads, and how their readers wait."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The stored formats of offloading: golden fixtures, damaged objects, and long ledger lists."""
 
-from __future__ import annotations
-
 import json
 import struct
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The adds of many ledgers share their requests, but not their outcomes (R23)."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -5,8 +5,6 @@ an acknowledged entry is within the closed ledger and readable from its ensemble
 bodies are those that were sent (I3), and the end never moves (I9).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Range reads: failover, striping, and which responses count as certain (R15, R16)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import islice
 

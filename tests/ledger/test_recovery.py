@@ -1,7 +1,5 @@
 """Recovery's rules R8-R14, one by one, without I/O."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

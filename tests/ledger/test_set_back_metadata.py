@@ -1,7 +1,5 @@
 """Ledgers after the metadata were set back: new ids, and ensembles that are forgotten (R1, R8)."""
 
-from __future__ import annotations
-
 import pytest
 
 from ledger.quorum import Quorums

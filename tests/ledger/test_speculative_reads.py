@@ -1,7 +1,5 @@
 """Readers leave a slow bookie, return to it, and add little load. Time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from itertools import islice

@@ -1,7 +1,5 @@
 """The topic's state: replay, snapshots, and no moment at which either is lost (M4)."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

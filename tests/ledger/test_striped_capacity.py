@@ -1,7 +1,5 @@
 """One topic's rate grows with its ensemble, if the bookies are the limit. Time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 

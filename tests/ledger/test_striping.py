@@ -1,7 +1,5 @@
 """A striped ledger has groups, loads its bookies evenly, and is read once (R3, R22)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """An upload waits for a store that is slow, but not for one that has stopped."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The bookie protocol's frames round-trip, and malformed ones are rejected."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

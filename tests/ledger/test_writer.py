@@ -1,7 +1,5 @@
 """The writer's rules R2, R5, R6, R7, R14, one by one, without I/O."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs a test on the simulator's event loop."""
 
-from __future__ import annotations
-
 from functools import wraps
 from random import Random
 

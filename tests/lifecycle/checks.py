@@ -1,7 +1,5 @@
 """Compares the clusters with the model, through the admin API."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

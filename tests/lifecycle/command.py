@@ -4,8 +4,6 @@ python -m tests.lifecycle --seeds 200 --jobs 2
 python -m tests.lifecycle --seed 17 --seeds 1 --trace
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -1,7 +1,5 @@
 """Applications that read a topic without a subscription, and stay connected across other steps."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ lower bound takes each message to be as old and as large as it can be, and the u
 and as small.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, field

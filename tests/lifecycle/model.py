@@ -4,8 +4,6 @@ It is a lower bound. A subscription may get more than it is owed, because delive
 but never less. Messages are known by their number, which is also their content.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Defects that the lifecycle test must find, each as replacements of source text."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.sim import mutant_catalog

@@ -8,8 +8,6 @@ the fault's symptom, and passes in this tree. The first seeds are short, and hav
 steps that the fault needs. A run that was stopped resumes, unless the source has changed.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """Long-lived consumers that use pika and paho-mqtt, and reconnect as applications do."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pika

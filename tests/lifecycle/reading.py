@@ -1,7 +1,5 @@
 """Compares what clients can read with what the model says is readable, and what is gone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial

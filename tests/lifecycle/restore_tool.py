@@ -1,7 +1,5 @@
 """Restores a backup from an object store in memory, as `magnetar restore` does from a bucket."""
 
-from __future__ import annotations
-
 from random import Random
 
 from broker.topic.log.stored_entry import summary_of

@@ -1,7 +1,5 @@
 """Runs one seed: draws the clusters and the mix of steps, runs the steps, and checks the result."""
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from collections import Counter

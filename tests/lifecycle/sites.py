@@ -1,7 +1,5 @@
 """A cluster in this process that can be stopped, crashed, backed up and restored."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import os

@@ -1,7 +1,5 @@
 """Faults that random seeds have found, as the few steps that cause each."""
 
-from __future__ import annotations
-
 from random import Random
 
 from tests.lifecycle.model import Options

@@ -1,7 +1,5 @@
 """A few seeds of the lifecycle model test, and a check that its mutants still fit the code."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lifecycle.mutant_catalog import CATALOG

@@ -1,7 +1,5 @@
 """Violations, and waiting for a condition without a verdict that depends on speed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextvars import ContextVar

@@ -4,8 +4,6 @@ A worker settles a message only when a step demands it, so the model always know
 were acknowledged and which failed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The state that the steps act on: the sites, the applications' clients and the model."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 from contextlib import AsyncExitStack, suppress

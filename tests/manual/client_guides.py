@@ -1,7 +1,5 @@
 """Finds the code blocks in the guides for other systems' clients."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

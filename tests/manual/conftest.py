@@ -1,7 +1,5 @@
 """A broker that restarts under its client, and a partitioned topic."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AsyncExitStack

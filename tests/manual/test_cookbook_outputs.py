@@ -1,7 +1,5 @@
 """The cookbook's programs print what their pages show."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

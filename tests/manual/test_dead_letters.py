@@ -1,7 +1,5 @@
 """The manual's promises about dead letters, on a partitioned topic and across a restart."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import Client, ConsumerType, DeadLetterPolicy

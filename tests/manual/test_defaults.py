@@ -1,7 +1,5 @@
 """With default arguments, a consumer skips and discards nothing."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

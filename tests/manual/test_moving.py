@@ -1,7 +1,5 @@
 """The commands of the guides for moving over let a client in with the credentials that it had."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

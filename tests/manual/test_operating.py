@@ -1,7 +1,5 @@
 """The manual's promises to operators."""
 
-from __future__ import annotations
-
 import aiohttp
 import pytest
 

@@ -1,7 +1,5 @@
 """The manual's promises to producers, on a partitioned topic and across a restart."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The table of promises agrees with the pages and with the tests."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

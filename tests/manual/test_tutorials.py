@@ -1,7 +1,5 @@
 """Each tutorial, run as it is written in a network namespace, prints the output that it shows."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Backs up and restores a metadata store."""
 
-from __future__ import annotations
-
 from metadata import paths
 from metadata.embedded.store import EmbeddedStore
 from metadata.store import MetadataStore, child_names

@@ -1,7 +1,5 @@
 """The forms of the metadata store that the contract suite runs against."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack

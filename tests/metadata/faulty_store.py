@@ -1,7 +1,5 @@
 """A session whose requests or responses can be lost."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from enum import Enum
 

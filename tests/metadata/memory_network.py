@@ -1,7 +1,5 @@
 """A `Network` of framed links within one event loop."""
 
-from __future__ import annotations
-
 import asyncio
 
 from magnetar.errors import ConnectionFailed

@@ -1,7 +1,5 @@
 """A session whose operations can be paused, so that a test decides the outcome of a race."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

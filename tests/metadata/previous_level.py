@@ -1,7 +1,5 @@
 """Gives the previous release a lower format level, also while this one has added none."""
 
-from __future__ import annotations
-
 import pytest
 
 from metadata.levels import LEVEL

@@ -1,7 +1,5 @@
 """Records what a session reads."""
 
-from __future__ import annotations
-
 from functools import partial
 
 

@@ -1,7 +1,5 @@
 """A session and the golden fixtures for tests of subscription records."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

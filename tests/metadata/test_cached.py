@@ -1,7 +1,5 @@
 """The cache of the metadata, on each kind of store."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The arithmetic of skipped offsets, compared with a list of the offsets that exist."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

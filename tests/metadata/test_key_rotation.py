@@ -1,7 +1,5 @@
 """Replacing the cluster key."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Topics with very many ledgers: pages beside the record, through races and crashes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Partitioned topics and generations, on every form of the store."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Stored formats: golden fixtures, unknown fields, newer formats, malformed records."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Repositories, and the outcome of writes whose responses were lost."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

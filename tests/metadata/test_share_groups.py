@@ -1,7 +1,5 @@
 """The stored form of share groups."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """One contract for every form of the metadata store."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The stored forms of subscriptions and of unfinished operations."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

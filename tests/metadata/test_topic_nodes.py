@@ -1,7 +1,5 @@
 """A write based on a deleted topic's record never changes a new topic of the same name."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """Helpers that wait for the callbacks of a store, without sleeping."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The tenant, namespace and user with which one rule is checked on one port."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor

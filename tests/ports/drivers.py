@@ -1,7 +1,5 @@
 """A client of each port, all with one interface. A new protocol adds its driver here."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

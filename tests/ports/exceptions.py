@@ -1,7 +1,5 @@
 """The rules that do not hold on a port. `make reference` generates the manual's table from them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from metadata.brokers import AMQP, GRPC, HTTP, KAFKA, MQTT, PULSAR, ROCKETMQ

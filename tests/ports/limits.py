@@ -1,7 +1,5 @@
 """Checks of rates, quotas, counts and sizes."""
 
-from __future__ import annotations
-
 import time
 from base64 import b64encode
 from collections.abc import Callable

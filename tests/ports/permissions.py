@@ -1,7 +1,5 @@
 """Checks that grants and ACLs allow what they name, and nothing else."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from functools import partial

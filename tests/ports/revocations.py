@@ -1,7 +1,5 @@
 """Checks that a client that is already connected stops when it loses its rights."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

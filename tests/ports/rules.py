@@ -1,7 +1,5 @@
 """The register of rules, and the settings that are no rule of a port."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Checks that a user is the same under each of its names, and differs from the cluster's user."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from magnetar.admin.acl_values import Acl, AclFilter, PatternPermission

@@ -1,7 +1,5 @@
 """Checks of the limits of a whole tenant, and of the register of connections."""
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import wait
 from functools import partial

@@ -1,7 +1,5 @@
 """On each port, an administrator sees who is connected, and who is refused and why."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

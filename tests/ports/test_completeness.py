@@ -1,7 +1,5 @@
 """A port, policy, limit or action that the product gains must get an entry in this package."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 
 from broker.node import _OPTIONAL_HANDLERS

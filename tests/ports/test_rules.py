@@ -1,7 +1,5 @@
 """Each rule holds on each port, unless the manual lists an exception, which must still be one."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs the command line as a process."""
 
-from __future__ import annotations
-
 import subprocess
 
 from server.local.commands import magnetar

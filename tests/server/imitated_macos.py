@@ -4,8 +4,6 @@ Python's Linux-only names are removed, /proc and /sys cannot be read, and `F_FUL
 file RECORD gets a line `CALL PATH` for each sync and ioctl. Compiled libraries still use Linux.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """A producer that runs beside a test which restarts processes."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

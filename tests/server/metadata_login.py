@@ -1,7 +1,5 @@
 """A login for the metadata of a cluster of processes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from metadata.credentials import Login

@@ -1,7 +1,5 @@
 """A network namespace with only loopback, in which a test's programs may use fixed ports."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A standalone server in the test's own process, with a client and its HTTP port."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Starts server processes, and waits until they are ready."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A file system of a few megabytes of its own, for tests that fill it; needs root."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

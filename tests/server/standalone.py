@@ -1,7 +1,5 @@
 """Runs `magnetar standalone` as a process."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

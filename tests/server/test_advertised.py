@@ -1,7 +1,5 @@
 """The address that a process advertises."""
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`magnetar standalone --all-protocols`, in a network namespace because its ports are fixed."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A server's busy time, on a folder that imitates the kernel's files."""
 
-from __future__ import annotations
-
 import pytest
 
 from server.busy_time import BusyTime

@@ -1,7 +1,5 @@
 """A server is open only by choice, and a web page cannot reach an open one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Every server setting can be set, and the error for a wrong one names its source."""
 
-from __future__ import annotations
-
 import gc
 import json
 import re

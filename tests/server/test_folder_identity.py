@@ -1,7 +1,5 @@
 """A standalone notices that its folder was put back, and the command for when it cannot."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

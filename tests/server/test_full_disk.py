@@ -1,7 +1,5 @@
 """A disk that runs full under `magnetar standalone`, and the way out of it."""
 
-from __future__ import annotations
-
 import urllib.request
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each test runs in its own process, because the collector's settings are global."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from textwrap import dedent

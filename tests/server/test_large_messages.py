@@ -1,7 +1,5 @@
 """Messages of nearly the maximum size, in a cluster of processes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import subprocess

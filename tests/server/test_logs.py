@@ -1,7 +1,5 @@
 """The log output of servers."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

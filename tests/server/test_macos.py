@@ -1,7 +1,5 @@
 """`magnetar standalone` in a process that imitates macOS."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The values that `/metrics` shows, by namespace and topic."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from pathlib import Path

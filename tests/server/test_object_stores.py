@@ -1,7 +1,5 @@
 """The options that name object stores, and the files with their keys."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

@@ -1,7 +1,5 @@
 """A server that enforces access control starts only on closed metadata."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

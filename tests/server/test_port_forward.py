@@ -1,7 +1,5 @@
 """Two brokers of which a client on another machine reaches one, by one forwarded port."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

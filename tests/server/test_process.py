@@ -1,7 +1,5 @@
 """The work of a server process around starting and stopping its parts."""
 
-from __future__ import annotations
-
 import logging
 import resource
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The steps of docs/operating/encryption.md, on real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """`magnetar standalone` as people run it: a process, killed with SIGKILL, started again."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 

@@ -1,7 +1,5 @@
 """A server process stops on SIGTERM, also while it starts or cannot reach the metadata."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Buckets, the window of the last minute, and quantiles."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 

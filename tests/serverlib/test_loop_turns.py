@@ -1,7 +1,5 @@
 """Servers report the longest turn of their event loop."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

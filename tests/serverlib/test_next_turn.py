@@ -1,7 +1,5 @@
 """Callbacks that share one turn of the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 
 from serverlib.next_turn import NextTurn

@@ -1,7 +1,5 @@
 """The page at `/` says what a process is and serves, to people with and without a browser."""
 
-from __future__ import annotations
-
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 from prometheus_client import generate_latest

@@ -1,7 +1,5 @@
 """Cross-site requests from browsers are refused, while users and programs are served."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import aiohttp

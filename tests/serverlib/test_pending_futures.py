@@ -1,7 +1,5 @@
 """A wait ends when all earlier futures are done, whatever happens to later ones."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import permutations
 

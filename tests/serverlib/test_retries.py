@@ -1,7 +1,5 @@
 """`retried` pauses on the injected clock, and ends with the call's own error."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Checks that every metadata write is a valid transition, at the moment it is applied."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

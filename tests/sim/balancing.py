@@ -1,7 +1,5 @@
 """Hand-offs and balancing in the simulator: calls between brokers, load to balance, and checks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A real broker core behind a simulated port."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The final checks, which compare the clients' history with the stored data."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

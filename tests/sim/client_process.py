@@ -1,7 +1,5 @@
 """Simulated clients: a producer built on the SDK's `ProducerCore`, and a plain consumer."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from typing import TYPE_CHECKING, Any

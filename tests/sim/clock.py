@@ -1,7 +1,5 @@
 """The simulator's `Clock`: virtual time, with a wall clock that may be wrong."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.sim.loop import SimLoop

@@ -1,7 +1,5 @@
 """The cluster workload: two brokers and their clients, on one topic."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections.abc import Callable

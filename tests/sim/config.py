@@ -1,7 +1,5 @@
 """The sizes, speeds, limits and faults of a run, all drawn from its seed."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field, replace
 

@@ -13,8 +13,6 @@ ignore that flag. A change of the folder is durable only after the folder's sync
 covers a whole page, and lasts until a fault ends it (R29).
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

@@ -3,8 +3,6 @@
 Only one bookie of a run loses data, so fewer copies are lost than the ack quorum stores.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Checks of the bookies' final content, read directly from their storage."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Only one bookie of a run loses data, so fewer copies are lost than the ack quoru
 product's guarantees must hold. All other faults may hit all processes at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

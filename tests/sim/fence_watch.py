@@ -3,8 +3,6 @@
 A lost fence loses a message only if the old writer then reaches an ack quorum, which few seeds do.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from bookie.ledger_state import LedgerState

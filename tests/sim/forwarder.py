@@ -1,7 +1,5 @@
 """The `Forwarder` with which a simulated broker publishes to topics of any owner."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from broker.api.requests import InitialPosition, OpenConsumer

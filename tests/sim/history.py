@@ -1,7 +1,5 @@
 """The history of the clients' operations in virtual time, which the checkers read."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 

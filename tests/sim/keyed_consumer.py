@@ -1,7 +1,5 @@
 """Consumers of key_shared and failover subscriptions: they join, leave, crash and give back."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

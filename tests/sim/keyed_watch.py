@@ -5,8 +5,6 @@ consumer holds a message from its delivery until it is acknowledged or given bac
 ends. In a failover subscription, only one consumer at a time may hold messages of any key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Competing owners of one managed log, which use the ledger package without a broker."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

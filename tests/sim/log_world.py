@@ -1,7 +1,5 @@
 """The log workload: owners compete for one managed log and its state log, without brokers."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -6,8 +6,6 @@ paused, so that its timers and callbacks run later in a burst. It can also be ki
 none of its code runs again, not even a `finally` block.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import random

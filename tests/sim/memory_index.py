@@ -1,7 +1,5 @@
 """An `Index` in memory."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 They follow the protocol of `proto/magnetar/wire/broker.proto`, without its encoding.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from broker.api.requests import Delivery, LookupResult, MessagePosition, OpenConsumer, Receipt

@@ -1,7 +1,5 @@
 """Metadata faults: outages, delays, lagging replicas and restores from a backup."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

@@ -4,8 +4,6 @@ A worker handles one message at a time. Like the SDK, it reports a suspect messa
 it, handles a message alone on its last attempt, and reconnects after a lost link.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from typing import TYPE_CHECKING, NamedTuple
 

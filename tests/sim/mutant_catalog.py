@@ -5,8 +5,6 @@ that BookKeeper had or its model checker found. Each of the others breaks a rule
 or duplicated data.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from tests.sim.config import FIRST_SEED_WITH_KEYS, FIRST_SEED_WITH_READ_ERRORS

@@ -4,8 +4,6 @@ A run tests one copy of the source. A result is stored with the digest of that c
 only for a later run with the same digest.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import json

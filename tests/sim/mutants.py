@@ -11,8 +11,6 @@ mutant replaces it. A mutant of `rare_mutants.py` must make its ordinary test fa
 that was stopped resumes, unless the source has changed.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

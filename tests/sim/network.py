@@ -5,8 +5,6 @@ that stays blocked is closed. So a request may be executed although its response
 write may arrive long after its process was replaced.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Runs the real `decommission` and `fsck` tools while other faults are active."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from ledger.bookie_client import FramedBookieClient

@@ -1,7 +1,5 @@
 """The base class of simulated processes, and the bookie process."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

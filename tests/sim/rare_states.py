@@ -1,7 +1,5 @@
 """Counts how often a run reaches the rare states in which defects hide."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any

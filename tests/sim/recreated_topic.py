@@ -4,8 +4,6 @@ This short run follows each seed of the log workload. It has its own loop and me
 not change what happens in that seed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

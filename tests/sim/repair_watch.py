@@ -1,7 +1,5 @@
 """Checks repair (R18): the records that it writes, when it ends limbo, and that it finishes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ python -m tests.sim.run --seeds 2000 --jobs 2              from a random seed on
 python -m tests.sim.run --seed 17 --seeds 1 --trace        replays one seed
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

@@ -3,8 +3,6 @@
 The order of two messages is known only from what their producers have seen.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Operators that list, cancel and move scheduled messages, and retry until they get a response."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import TYPE_CHECKING
 

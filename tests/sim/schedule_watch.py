@@ -5,8 +5,6 @@ the bookies. The broker's clock is noted whenever it sends an entry. Only entrie
 the log are checked.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable
 from dataclasses import dataclass, field

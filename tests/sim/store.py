@@ -5,8 +5,6 @@ when its process has been silent for the timeout, or when a fault demands it. Th
 that only when it reconnects. test_store.py compares `MetadataTree` with the embedded store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The simulated loop, links and disks behave like real ones."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """The sequences of deliveries that `KeyedWatch` accepts and rejects."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """The worker crashes that count towards the limit of I30."""
 
-from __future__ import annotations
-
 from tests.sim.mortal_worker import Death, Losses
 
 POISON = ("p0", 7)

@@ -1,7 +1,5 @@
 """The runner of the mutants reports stale seeds, records new ones, and resumes."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Every mutant can be planted, and the result is valid Python without undefined names."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

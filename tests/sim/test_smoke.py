@@ -1,7 +1,5 @@
 """A few seeds of the simulator, and that a seed gives the same trace in every process."""
 
-from __future__ import annotations
-
 import io
 import multiprocessing
 import re

@@ -1,7 +1,5 @@
 """The simulator's metadata tree behaves like the embedded store."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The checker of transactions accepts a correct history, and finds each kind of fault."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -1,7 +1,5 @@
 """The trace of a run: one rolling hash over everything that crosses a seam."""
 
-from __future__ import annotations
-
 import zlib
 
 from tests.sim.loop import SimLoop

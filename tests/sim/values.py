@@ -1,7 +1,5 @@
 """Checks that every copy and every read of an entry has the same content (I3)."""
 
-from __future__ import annotations
-
 import zlib
 
 

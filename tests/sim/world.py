@@ -1,7 +1,5 @@
 """The phases of one seed: start a cluster, inject faults, heal, drain, and check the result."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Chooses and builds the world of a seed."""
 
-from __future__ import annotations
-
 from tests.sim.backups.cluster import RestoringClusterWorld
 from tests.sim.compaction.world import CompactionWorld
 from tests.sim.config import draw, draw_slow_merges

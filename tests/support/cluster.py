@@ -1,7 +1,5 @@
 """Real bookies and brokers in the test's process, on loopback ports."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing

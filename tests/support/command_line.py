@@ -1,7 +1,5 @@
 """Parses a command line as the real program does, without running it."""
 
-from __future__ import annotations
-
 from typer.main import get_command
 
 from magnetar.cli.app import app

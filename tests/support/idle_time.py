@@ -1,7 +1,5 @@
 """Virtual time for a test that has real sockets and threads."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads the lag of one subscription or group from every place that shows it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

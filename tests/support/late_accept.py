@@ -5,8 +5,6 @@ server is closed in between, the socket is left to the garbage collector, whose 
 an unrelated test. Servers outside the tests run on uvloop, which accepts in one step.
 """
 
-from __future__ import annotations
-
 from asyncio.selector_events import BaseSelectorEventLoop
 from collections.abc import Iterator
 

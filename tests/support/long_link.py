@@ -1,7 +1,5 @@
 """A relay on loopback that behaves like a long or slow link between two places."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress

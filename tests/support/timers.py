@@ -4,8 +4,6 @@ Otherwise, they would fire in the middle of a test whenever the machine is slow.
 the timers that retry a move or a transaction, stay on.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from operator import attrgetter
 from typing import Any

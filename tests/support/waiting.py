@@ -1,7 +1,5 @@
 """Waiting for a condition, in an asynchronous and a blocking form."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

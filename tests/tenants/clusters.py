@@ -1,7 +1,5 @@
 """The metadata of several clusters that share settings."""
 
-from __future__ import annotations
-
 from random import Random
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A tenant whose permissions a test changes and checks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from broker.access.control import AccessControl

@@ -1,7 +1,5 @@
 """Changing policies: checked before they are stored, and safe against each other."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

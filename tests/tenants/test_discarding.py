@@ -1,7 +1,5 @@
 """Every policy either has a change that discards messages, or is listed as harmless."""
 
-from __future__ import annotations
-
 import pytest
 
 from tenants.discarding import discard_reasons

@@ -1,7 +1,5 @@
 """The reference of policies is derived from the table, so it cannot go stale."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tenants.partition_range import AUTO_RESIZE

@@ -1,7 +1,5 @@
 """The records of ended sessions stay small, and affect only their own role."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

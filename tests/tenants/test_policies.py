@@ -1,7 +1,5 @@
 """The table of policies: defaults, bounds, levels and error messages."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

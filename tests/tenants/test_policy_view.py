@@ -1,7 +1,5 @@
 """The policies set at a level, and the effective values with their source."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The resolution of a topic's policies, their updates, and invalid stored values."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace

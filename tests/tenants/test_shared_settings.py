@@ -1,7 +1,5 @@
 """Clusters that change their settings independently converge on the same ones."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

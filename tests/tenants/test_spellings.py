@@ -1,7 +1,5 @@
 """A change under one name reaches the user's other names, and no other user or token."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 

@@ -1,7 +1,5 @@
 """The stored limits of tenants, and their cache."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

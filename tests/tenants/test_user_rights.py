@@ -1,7 +1,5 @@
 """A right belongs to one user, and ends with it. `Shop.add_user` stores a user as 0.6.0 did."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from itertools import count

@@ -1,7 +1,5 @@
 """Stored users: their administration, and the meaning of a login name."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator

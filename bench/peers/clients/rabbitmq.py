@@ -1,7 +1,5 @@
 """pika on asyncio: persistent messages, publisher confirms, and a channel for each producer."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

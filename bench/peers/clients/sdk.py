@@ -3,8 +3,6 @@
 A message begins with the monotonic time of its send, from which a consumer computes its latency.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -3,8 +3,6 @@
 Each module has a context manager `running`, which takes a folder and yields its `System`s.
 """
 
-from __future__ import annotations
-
 import shutil
 import socket
 import subprocess

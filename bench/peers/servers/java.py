@@ -1,7 +1,5 @@
 """Downloads the jars of a server from Maven Central, and builds its command line."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

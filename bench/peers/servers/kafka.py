@@ -4,8 +4,6 @@ By default, Kafka confirms a message before it is on any disk. The topics of the
 flush.messages=1, so that each replica syncs first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import partial

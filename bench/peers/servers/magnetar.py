@@ -1,7 +1,5 @@
 """Magnetar with ZooKeeper, three bookies and a broker: this tree, and an earlier revision."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager

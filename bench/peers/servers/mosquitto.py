@@ -1,7 +1,5 @@
 """One Mosquitto, which keeps everything in memory. With unlimited queues, it drops nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Pulsar with ZooKeeper, three bookies and a broker. Two of three bookies sync each message."""
 
-from __future__ import annotations
-
 import json
 import urllib.request
 from collections.abc import Iterator, Mapping, Sequence

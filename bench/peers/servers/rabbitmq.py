@@ -1,7 +1,5 @@
 """RabbitMQ from conda-forge. A topic is a quorum queue with three members."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

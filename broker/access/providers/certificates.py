@@ -1,7 +1,5 @@
 """Maps client certificates, which the TLS handshake has already verified, to roles."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from cryptography import x509

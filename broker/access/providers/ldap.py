@@ -1,7 +1,5 @@
 """Checks passwords with an LDAP directory: finds the user, reads the groups, and binds."""
 
-from __future__ import annotations
-
 import logging
 import math
 import re

@@ -1,7 +1,5 @@
 """Verifies OpenID Connect tokens with the keys that the issuer publishes (JWKS)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Loads authentication and authorization providers from other installed packages."""
 
-from __future__ import annotations
-
 from importlib.metadata import entry_points
 
 from magnetar.authorization import AuthorizationProvider

@@ -1,7 +1,5 @@
 """Checks passwords against the users that are stored in the cluster."""
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable, Sequence
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """Verifies tokens signed with the cluster's own keys, which can be rotated without a restart."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import deque

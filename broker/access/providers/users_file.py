@@ -1,7 +1,5 @@
 """Checks passwords against the file that `magnetar users` maintains, reloading it on change."""
 
-from __future__ import annotations
-
 import hmac
 from contextlib import suppress
 from functools import partial

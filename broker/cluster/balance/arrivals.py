@@ -6,8 +6,6 @@ therefore loads the topic even if the old owner dies right after updating the re
 loaded without waiting for a client, so that its delayed messages are delivered on time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Connects the components of load balancing, and serves calls from brokers and operators."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

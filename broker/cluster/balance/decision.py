@@ -7,8 +7,6 @@ Placement policies can restrict a topic to some brokers. The mean is then taken 
 only, so each such group of brokers is balanced separately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache

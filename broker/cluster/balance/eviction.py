@@ -4,8 +4,6 @@ A draining broker moves all of its topics. Any other broker moves only the topic
 policies do not allow on it. Each broker does this by itself, without the load balancing leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable

@@ -9,8 +9,6 @@ If the move fails before the target has accepted the topic, this broker keeps se
 After a later failure the topic is closed anyway, and its next owner recovers it as after a crash.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Estimates how much of a partition's traffic belongs to its most frequent key."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from contextlib import suppress
 from random import Random

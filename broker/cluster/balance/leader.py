@@ -5,8 +5,6 @@ replaces. It is therefore safe for two brokers to act as the leader at once, alt
 needless moves. No other work waits for the leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence

@@ -4,8 +4,6 @@ Load is the sum of messages per second and KiB per second, counting both incomin
 traffic.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import deque
 from collections.abc import Callable, Sequence

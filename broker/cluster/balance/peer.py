@@ -1,7 +1,5 @@
 """The calls that brokers make to each other to move topics."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Protocol

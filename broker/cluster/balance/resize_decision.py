@@ -5,8 +5,6 @@ divided among its topics by their load. A topic grows when one partition's use i
 move can help. It shrinks when half of its partitions would have been enough for a long time.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 The partitions of one broker that wait for the same thing share their requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The rules hold for every caller, with or without access control.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress

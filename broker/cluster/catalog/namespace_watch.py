@@ -6,8 +6,6 @@ record changes. If a read fails, the last list stays in use. A new watcher never
 its first list is read after the watcher was added. Later lists read only the buckets that changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Such a topic could never be replicated. Different numbers of partitions do no ha
 replication adds the missing ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final

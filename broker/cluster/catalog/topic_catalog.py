@@ -8,8 +8,6 @@ A plain topic and a partitioned topic cannot have the same name. The namespace's
 notified after each change.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """Checks a limit on topics without listing all topics for each new one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

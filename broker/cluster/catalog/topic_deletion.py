@@ -12,8 +12,6 @@ Each step is idempotent. Only the topic's owner runs them. To resume a deletion 
 a broker first makes itself the owner by compare-and-set.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

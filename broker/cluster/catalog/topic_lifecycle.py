@@ -4,8 +4,6 @@ These operations run at the topic's owner. On any other broker they raise NotOwn
 owner.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from broker.api.requests import MessagePosition

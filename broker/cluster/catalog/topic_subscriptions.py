@@ -5,8 +5,6 @@ A newly added partition gets the topic's subscriptions when it loads, before it 
 When a consumer creates or changes a subscription, the change applies to all partitions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tracks the clients that watch which topics exist, by namespace."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from broker.api.requests import NotServing, OnEnded, OnTopics

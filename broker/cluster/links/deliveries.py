@@ -1,7 +1,5 @@
 """The entries that an owner sends to a consumer."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

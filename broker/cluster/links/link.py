@@ -1,7 +1,5 @@
 """Finds the owner of a topic, and keeps a stream to it until the link ends."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from abc import ABC, abstractmethod

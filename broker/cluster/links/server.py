@@ -1,7 +1,5 @@
 """Finds the owners for this broker's links, and accepts the links of any broker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

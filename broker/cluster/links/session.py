@@ -1,7 +1,5 @@
 """The owner's end of a link. It handles the requests in their order."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -1,7 +1,5 @@
 """What an owner sends as objects to a link in its own process."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 
 from broker.cluster.links.link_pb2 import Response

@@ -1,7 +1,5 @@
 """The namespaces, topics and policies as the scanners see them, through `metadata.cached`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Final, NamedTuple

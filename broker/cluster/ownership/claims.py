@@ -5,8 +5,6 @@ or closing. Lookups keep sending the topic's clients here. A draining broker mus
 these failed topics as well as its loaded topics.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace

@@ -8,8 +8,6 @@ If no broker can reach the store, this broker keeps its topics, because no other
 them over.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from random import Random

@@ -5,8 +5,6 @@ broker, however, may replace its own old registration before the old session has
 registration counts as the broker's own if it has the same address and machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -6,8 +6,6 @@ expires. Two brokers may then briefly serve the same topic. This can lose messag
 acceptable for non-persistent topics.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

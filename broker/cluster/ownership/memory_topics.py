@@ -7,8 +7,6 @@ a queue has spilled. They are lost when the topic moves, when it is no longer us
 namespace is deleted, or when the broker stops.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -13,8 +13,6 @@ rate limit wait for a later wave.
 Brokers report an unreachable owner in the same way, and `for_lookup` decides every takeover.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence

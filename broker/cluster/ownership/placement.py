@@ -4,8 +4,6 @@ All brokers compute the same result from the same policies and registrations. If
 out every broker, the policy is ignored so that the namespace stays available.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

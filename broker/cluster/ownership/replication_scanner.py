@@ -5,8 +5,6 @@ topic that no client opens would stop replicating. In a cluster without peers, t
 nothing. It reads through the cache, so a scan asks the metadata store only for what has changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator

@@ -10,8 +10,6 @@ cache, and read at a limited rate if they have changed. Consumers wait for this 
 give way as background work does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

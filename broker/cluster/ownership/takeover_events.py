@@ -1,7 +1,5 @@
 """Records the topics that this broker takes from an owner that has not closed them."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from cachetools import FIFOCache

@@ -1,7 +1,5 @@
 """Spreads the takeovers from unresponsive brokers over time, in waves."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final, NamedTuple
 

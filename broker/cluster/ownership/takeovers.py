@@ -1,7 +1,5 @@
 """Handles a loaded topic that changes owners while its old owner may still be running."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

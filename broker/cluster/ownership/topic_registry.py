@@ -1,7 +1,5 @@
 """The topics that this broker serves: loaded on first use, and unloaded when idle."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial

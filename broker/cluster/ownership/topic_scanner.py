@@ -8,8 +8,6 @@ other policies. Regular maintenance then does the work and unloads the topic aga
 The scan reads through the cache. It asks the metadata store again before it acts on a topic.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final

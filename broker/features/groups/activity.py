@@ -3,8 +3,6 @@
 Nothing here is stored, so it starts anew when the coordinator is loaded.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Sequence

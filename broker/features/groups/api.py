@@ -1,7 +1,5 @@
 """The requests and responses of consumer groups, whose members divide partitions among them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from enum import Enum, IntEnum
 from itertools import batched

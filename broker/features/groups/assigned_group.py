@@ -8,8 +8,6 @@ A classic member takes the same steps with its joins. It learns its partitions w
 its heartbeat tells it to join whenever it has a step to take (K9).
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping

@@ -4,8 +4,6 @@ A partition learns of a group from its commits. `offset_mirror` tells it about a
 without one, so that a member that is stuck at its first record has a lag.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from broker.features.groups.api import CONSUMER, AssignedMember, MemberInfo, client_of

@@ -1,7 +1,5 @@
 """Divides partitions among the members of a group. This module does no I/O."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Mapping, Sequence, Set
 from typing import Final

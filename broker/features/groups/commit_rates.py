@@ -1,7 +1,5 @@
 """Measures how fast the groups of one partition commit. Nothing here is stored."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 

@@ -3,8 +3,6 @@
 Classic members name topics, whereas a coordinator that assigns partitions uses the topics' ids.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple

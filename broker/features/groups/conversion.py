@@ -4,8 +4,6 @@ A classic group is converted when a member with `group.protocol=consumer` joins 
 back when only classic members are left. Each member keeps its id, generation and partitions (K9).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Final
 

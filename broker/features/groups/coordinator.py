@@ -1,7 +1,5 @@
 """Runs the consumer groups of one internal topic, and stores their state in its state ledger."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

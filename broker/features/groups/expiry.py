@@ -1,7 +1,5 @@
 """Decides when groups and their offsets expire, by Kafka's rules (K14). This module does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 

@@ -5,8 +5,6 @@ of each group's committed offset, for which it keeps messages and reports a back
 which it translates for other clusters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property, partial
 from typing import Final

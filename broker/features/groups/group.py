@@ -6,8 +6,6 @@
 A join or a sync waits, and gets its result or a GroupError through a callback.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping

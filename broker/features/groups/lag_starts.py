@@ -3,8 +3,6 @@
 That copy is cut to the end of the log, and a group that has not committed has none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial

@@ -7,8 +7,6 @@ In the other direction, a replicated partition proposes the offsets that it has 
 other clusters, until its copy shows that the coordinator has stored them (K11).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

@@ -3,8 +3,6 @@
 No group is read from that topic. It exists only in a namespace where a client has asked for it.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The state records of consumer groups."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum, unique

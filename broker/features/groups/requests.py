@@ -1,7 +1,5 @@
 """The requests of clients that find leaders, read by offset and form consumer groups."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from broker.access.rules import CONSUME, LOOKUP, Resource

@@ -4,8 +4,6 @@ The dispatcher sends it messages only while a fetch waits. A message that a fetc
 to the member, until the member settles it or the lock ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from bisect import bisect_left

@@ -4,8 +4,6 @@ Every member gets every partition of its topics, so nothing is revoked and nothi
 members join again at the next coordinator, and keep their locks meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The requests of share groups: their records, their coordinators and their start offsets."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace

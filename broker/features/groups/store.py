@@ -1,7 +1,5 @@
 """The groups and committed offsets that the topic of a coordinator stores."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ A commit adds the messages before its offset to the cursor, and peers add theirs
 first message that the cursor lacks is the group's offset in this cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from broker.features.groups.api import NO_OFFSET, MirroredOffset

@@ -1,7 +1,5 @@
 """Shows classic groups, those with an assigning coordinator, and share groups in one form."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ A client's requests take effect in their order, and after its earlier publishes 
 A session is suspended while its client may be connected elsewhere, or about to return (T7).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

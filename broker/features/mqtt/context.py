@@ -1,7 +1,5 @@
 """What MQTT's sessions need from their topic and their broker."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from random import Random

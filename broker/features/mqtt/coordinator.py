@@ -1,7 +1,5 @@
 """Connects the parts that serve one topic's MQTT sessions, and runs their tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

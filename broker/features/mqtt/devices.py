@@ -1,7 +1,5 @@
 """Describes MQTT sessions for operators, whether or not their topic is loaded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 

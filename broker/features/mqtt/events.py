@@ -3,8 +3,6 @@
 Only a link to another broker encodes the events. events.proto describes their fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Plugs MQTT's sessions and retained messages into the topic that stores the messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial

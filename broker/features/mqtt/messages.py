@@ -1,7 +1,5 @@
 """An MQTT message in a batch. Its topic is the key, and its user properties are the properties."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import chain

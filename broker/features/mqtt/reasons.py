@@ -1,7 +1,5 @@
 """The reason codes of MQTT 5 that a broker uses."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from broker.api.refusal import own_code

@@ -1,7 +1,5 @@
 """Authorizes MQTT clients, and gives them the link to their topic. Any broker serves any client."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Reports a topic's MQTT sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cache, partial
 from typing import NamedTuple

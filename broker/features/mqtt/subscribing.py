@@ -1,7 +1,5 @@
 """Adds and removes subscriptions. A shared one has its own session, which its members drain."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from typing import Final

@@ -3,8 +3,6 @@
 They are neither stored nor queued, so they have QoS 0.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final, NoReturn

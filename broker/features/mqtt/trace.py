@@ -1,7 +1,5 @@
 """Finds the state of one message in the MQTT sessions that subscribe to it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from broker.features.mqtt.dispatch.matching import Found, matches

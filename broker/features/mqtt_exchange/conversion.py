@@ -1,7 +1,5 @@
 """Turns MQTT messages into those of an exchange, and back, as RabbitMQ's MQTT plug-in does."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from decimal import Decimal
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Stores the messages that one broker routes from `amq.topic` to the MQTT sessions."""
 
-from __future__ import annotations
-
 from broker.cluster.links.link_pb2 import Open, Request, Response
 from broker.cluster.links.session import Handler, Later, LinkSession
 from broker.cluster.topic_locator import TopicLocator

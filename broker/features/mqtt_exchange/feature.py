@@ -1,7 +1,5 @@
 """Plugs the exchange `amq.topic` into the topic `mqtt` of its namespace."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Copies the messages of MQTT clients from the log to the queues that `amq.topic` routes to."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

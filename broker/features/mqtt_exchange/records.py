@@ -1,7 +1,5 @@
 """The state record with the position from which MQTT messages have yet to reach their queues."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -3,8 +3,6 @@
 Each queue has its own backlog of copies, so one that refuses them does not hold up the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

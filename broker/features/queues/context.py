@@ -1,7 +1,5 @@
 """What queues and the coordinator of a topology need from their topic and their broker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

@@ -6,8 +6,6 @@
 Each step is stored first, so the next coordinator finishes what this one began (Q4).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

@@ -3,8 +3,6 @@
 The queue of a delayed exchange publishes its due messages in the same way, but unchanged.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from dataclasses import dataclass

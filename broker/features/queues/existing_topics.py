@@ -1,7 +1,5 @@
 """Decides whether a queue over an existing topic can affect the messages of other clients."""
 
-from __future__ import annotations
-
 from broker.features.queues.routing.policies import Policies
 from broker.features.queues.routing.values import SUBSCRIPTION, Queue
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION

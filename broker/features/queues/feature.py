@@ -1,7 +1,5 @@
 """Makes a topic a queue, or the coordinator of a namespace's exchanges, queues and bindings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial

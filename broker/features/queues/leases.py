@@ -4,8 +4,6 @@ A broker routes by its copy only while it has a lease (Q1). A change is confirme
 has applied it or has lost its lease (Q2).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress

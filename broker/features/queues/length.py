@@ -3,8 +3,6 @@
 Messages that a consumer has received, or that are becoming dead letters, do not count.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """The limits that are higher for a queue than for other topics, unless their policies are set."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from tenants.policies import MESSAGE_SIZE, TopicPolicies

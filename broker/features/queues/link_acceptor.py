@@ -1,7 +1,5 @@
 """Opens the queue or the topology that a broker's link asks for."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 

@@ -1,7 +1,5 @@
 """A queue at its owner: the rules of its subscription, its consumers and its timers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

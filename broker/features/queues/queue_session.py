@@ -1,7 +1,5 @@
 """Serves one broker's link to a queue: its batches, its consumers and their outcomes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress

@@ -1,7 +1,5 @@
 """The records of a namespace's topology in its internal topic, and of a queue in its own topic."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from enum import IntEnum, unique

@@ -5,8 +5,6 @@ which decides about exclusive queues. Each coroutine may raise Unauthorized, or 
 an owner does not respond. Those that name an exchange or a queue may raise ResourceNotFound.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Remembers the time to live with which each of a queue's messages arrived (Q7)."""
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_right
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Checks the acknowledgements of a transaction for conflicts, and makes their records (X6)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ A *participant* is a partition or plain topic in which a transaction publishes, 
 commits offsets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """What the coordinators and participants of one broker share."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from random import Random
 

@@ -1,7 +1,5 @@
 """Runs the transactions of one internal topic, and stores them in its state ledger."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence, Set

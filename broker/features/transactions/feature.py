@@ -4,8 +4,6 @@ The log itself knows which ordinals are open or aborted, because all its readers
 See `broker.topic.state.transaction_state`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from broker.api.transactions import shown

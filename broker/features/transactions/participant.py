@@ -1,7 +1,5 @@
 """One topic's part in transactions: their messages, acknowledgements and offsets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress

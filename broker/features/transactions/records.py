@@ -1,7 +1,5 @@
 """The state records of a transaction coordinator."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The requests of clients that use transactions."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Carries the steps of transactions to the owners of their topics, and applies them there."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress

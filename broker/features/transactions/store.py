@@ -1,7 +1,5 @@
 """The transactions and transactional ids that the topic of a coordinator stores."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace

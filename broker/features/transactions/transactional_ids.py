@@ -3,8 +3,6 @@
 An id has at most one transaction at a time. It begins with its first participant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Dispatches the methods of one channel, and runs its transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any

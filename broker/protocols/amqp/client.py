@@ -1,7 +1,5 @@
 """What the channels of one connection share."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final

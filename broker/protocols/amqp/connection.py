@@ -1,7 +1,5 @@
 """Reads the frames of one client, and handles them one after another."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

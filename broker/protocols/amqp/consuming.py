@@ -3,8 +3,6 @@
 A delivery belongs to the channel, so it outlives its consumer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The methods that declare, bind and delete exchanges and queues."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from broker.features.queues.routing.values import (

@@ -1,7 +1,5 @@
 """AMQP's reply codes, and those that stand for the broker's errors."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final
 

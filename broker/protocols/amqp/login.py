@@ -1,7 +1,5 @@
 """The handshake, which logs a client in and chooses its namespace."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Encodes and decodes the frames of AMQP 0-9-1, with RabbitMQ's extensions."""
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Sequence

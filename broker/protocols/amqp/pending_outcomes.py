@@ -1,7 +1,5 @@
 """The queues that a commit or a close has to wait for (Q9)."""
 
-from __future__ import annotations
-
 from broker.features.queues.exchanges.receiver import Receiver
 
 

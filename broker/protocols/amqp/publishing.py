@@ -1,7 +1,5 @@
 """Assembles a channel's messages from their frames, routes them, and confirms them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Authenticates HTTP requests, and authorizes the pages outside the REST API."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Metrics about the in-flight and waiting messages of a broker's subscriptions."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

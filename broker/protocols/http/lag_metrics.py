@@ -1,7 +1,5 @@
 """The lag of the subscriptions, queues and Kafka groups that are furthest behind."""
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Generator, Iterable, Iterator

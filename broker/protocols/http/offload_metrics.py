@@ -1,7 +1,5 @@
 """The metrics of a broker's offloading."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Final

@@ -1,7 +1,5 @@
 """Metrics with Pulsar's names and units, so that Pulsar's Grafana dashboards work."""
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections import defaultdict

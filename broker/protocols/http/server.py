@@ -13,8 +13,6 @@
   `broker.protocols.http.rest`
 """
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The HTTP status code of each error, for the REST API and the console."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Final

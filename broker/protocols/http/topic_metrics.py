@@ -1,7 +1,5 @@
 """Metrics by namespace, topic, subscription and peer. `broker.topic.meters` chooses the labels."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Describes, creates and deletes the ACLs of a connection's namespace."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Final

@@ -6,8 +6,6 @@
 In a flexible version, tagged fields precede the message, except in the response to ApiVersions.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Any, Final, NamedTuple
 

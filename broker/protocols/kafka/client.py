@@ -1,7 +1,5 @@
 """What the sessions of one connection share: its namespace, its credentials and its tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable

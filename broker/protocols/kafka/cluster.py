@@ -1,7 +1,5 @@
 """Describes brokers, topics and their leaders, and finds coordinators. It loads no topic."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial

@@ -5,8 +5,6 @@ others it keeps its default. In a *flexible* version, lengths are varints, and e
 with tagged fields, which are skipped.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, fields, is_dataclass

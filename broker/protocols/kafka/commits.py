@@ -1,7 +1,5 @@
 """Commits, reads and deletes the offsets of consumer groups."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 A value is valid if Kafka accepts it, or if release 0.3.0 did, which checked few ranges.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from decimal import Decimal

@@ -4,8 +4,6 @@ The policy `kafka_configs` stores the configs as a client gave them. Some of the
 policy. That policy is what applies, so it is reported if an operator has changed it since.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable, Container, Mapping

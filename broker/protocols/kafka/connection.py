@@ -1,7 +1,5 @@
 """Reads the requests of one client, handles them one after another, and responds in their order."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

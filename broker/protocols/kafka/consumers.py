@@ -1,7 +1,5 @@
 """The members of groups whose partitions the coordinator assigns (`group.protocol=consumer`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Final

@@ -5,8 +5,6 @@ the log. They divide its sequence numbers in that order. A producer whose batch 
 therefore continue only by sending it again, which stores the other half (K8).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Chooses Kafka's code for an error. The code decides whether a client retries."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import IntEnum
 from typing import Final

@@ -1,7 +1,5 @@
 """Reads the records of one connection's partitions, finds their offsets, and deletes old ones."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterable, Sequence

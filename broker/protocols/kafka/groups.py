@@ -1,7 +1,5 @@
 """The members of consumer groups, and the administration of groups."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from typing import Final

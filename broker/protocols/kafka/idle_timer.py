@@ -1,7 +1,5 @@
 """A timeout that is cheap to restart."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Checks a Kafka producer's batch, and turns it into the batch of an entry."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

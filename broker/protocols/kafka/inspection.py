@@ -1,7 +1,5 @@
 """Describes the producers and the sizes of partitions, and lists what has configs."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import Final
 

@@ -4,8 +4,6 @@ Its batches are kept as long as they fit the limit together. Of the others, only
 so that the producer gets an error for each and keeps its connection.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Awaitable, Callable
 from typing import Final

@@ -5,8 +5,6 @@ SCRAM needs a stored user and its password even without access control, because 
 that the server knows the password's verifier.
 """
 
-from __future__ import annotations
-
 import secrets
 from typing import Final, NamedTuple
 

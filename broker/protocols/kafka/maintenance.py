@@ -1,7 +1,5 @@
 """Handles the requests that elect leaders and reassign replicas."""
 
-from __future__ import annotations
-
 from broker.access.audit import audited
 from broker.access.rules import LOOKUP
 from broker.api.refusal import Refusal

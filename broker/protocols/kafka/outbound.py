@@ -1,7 +1,5 @@
 """Turns a fetched entry into the batch that a Kafka consumer receives."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Final

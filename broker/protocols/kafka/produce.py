@@ -4,8 +4,6 @@ A request returns once its batches are being written, so the next one need not w
 Each partition and producer id has a `ProducerSession`, which is opened on first use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

@@ -3,8 +3,6 @@
 They are the same as with `codec`, which handles whatever these functions return None for.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

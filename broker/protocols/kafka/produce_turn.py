@@ -4,8 +4,6 @@ Each step has its own loop over the connections. Without system calls or other s
 its code stays in the processor's caches.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Presents the byte rates of the connection's tenant as the quotas of Kafka's default user."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Gives a batch the compression that its topic's `compression.type` names."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 from collections.abc import Callable

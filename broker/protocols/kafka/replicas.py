@@ -4,8 +4,6 @@ Bookies have the copies, so a factor is stored for the whole topic, and no place
 can take a partition over without copying it. All of them therefore count as in sync.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Checks rights on Kafka's cluster, which is the namespace, and reports authorized operations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

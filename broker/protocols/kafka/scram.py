@@ -6,8 +6,6 @@ client: c=biws,r=NONCE,p=PROOF
 server: v=SIGNATURE
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

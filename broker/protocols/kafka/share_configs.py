@@ -1,7 +1,5 @@
 """Validates, reads and changes the configs of share groups."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

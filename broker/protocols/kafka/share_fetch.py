@@ -1,7 +1,5 @@
 """The share sessions of one connection, in which members acquire and acknowledge records."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field

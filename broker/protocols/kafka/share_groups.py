@@ -1,7 +1,5 @@
 """The members of share groups, and the listing and deletion of these groups."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Final

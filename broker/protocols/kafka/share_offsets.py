@@ -1,7 +1,5 @@
 """Describes, changes and deletes the start offsets of share groups."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from broker.access.rules import CONSUME, Resource

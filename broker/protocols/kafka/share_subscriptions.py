@@ -1,7 +1,5 @@
 """Creates the subscriptions of a share group, and keeps its record up to date."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace

@@ -4,8 +4,6 @@ With a local retention, a ledger is uploaded when that ends, and the bookies' co
 Without one, it is uploaded when it is closed, and the bookies keep their copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

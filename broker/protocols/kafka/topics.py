@@ -1,7 +1,5 @@
 """Creates, grows and deletes topics, and reads and changes their configs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

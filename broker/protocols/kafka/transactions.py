@@ -1,7 +1,5 @@
 """Gives producers their ids, and runs the transactions of those with a transactional id."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Describes and changes the SCRAM credentials of the users of the connection's tenant."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter, defaultdict
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The topic aliases of one connection. The owner of the session sees only whole topics."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.api.refusal import Refusal

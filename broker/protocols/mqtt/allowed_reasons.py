@@ -1,7 +1,5 @@
 """The reason codes that MQTT 5 allows in each packet, and what stands for the others."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.features.mqtt.events import Event

@@ -1,7 +1,5 @@
 """One client's connection. It has a task only while it waits, so that an idle one is small."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final, cast

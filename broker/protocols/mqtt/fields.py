@@ -1,7 +1,5 @@
 """The data types and properties of MQTT's packets. Reading raises InvalidFrame or Refusal."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from enum import IntEnum
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Checks a client's CONNECT, and finds its topic and its rights."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from broker.access.rules import CONSUME, PRODUCE

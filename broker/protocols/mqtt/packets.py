@@ -1,7 +1,5 @@
 """Turns a client's packets into events, and events into packets, for every version of MQTT."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, cast
 

@@ -4,8 +4,6 @@ For EMQX it is a shared subscription to FILTER, and for Mosquitto a filter like 
 gets both subscriptions, and the client one reason code.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.features.mqtt.events import Event

@@ -1,7 +1,5 @@
 """Finds the pings among the packets that a connection cannot handle yet."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The WebSocket handshake and frames around a connection's packets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Final
 from urllib.parse import urlsplit

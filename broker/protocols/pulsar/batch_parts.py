@@ -3,8 +3,6 @@
 docs/adr/pulsar.md describes the behaviour of the clients on which this relies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

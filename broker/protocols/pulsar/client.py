@@ -1,7 +1,5 @@
 """What the sessions of one connection share: responses, tasks and flow control."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

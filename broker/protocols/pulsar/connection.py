@@ -1,7 +1,5 @@
 """Reads the commands of one client, and passes each to its session."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -1,7 +1,5 @@
 """The consumers of one connection. A reader is a consumer whose subscription is not durable."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -4,8 +4,6 @@ The C++ and Go clients acknowledge a batch only if they got all its messages. So
 left of one (C6) is sent to them as a whole batch, whose indexes are not those of the log.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

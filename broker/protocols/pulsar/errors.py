@@ -1,7 +1,5 @@
 """Chooses Pulsar's code for an error. The code decides whether a client retries."""
 
-from __future__ import annotations
-
 import logging
 from enum import IntEnum
 from typing import Any, Final

@@ -3,8 +3,6 @@
 u32 size of the rest, u32 size of the command, Command, a batch for Send and Deliver
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The port for Pulsar's clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Turns a Pulsar producer's batch into the batch of an entry."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

@@ -4,8 +4,6 @@ A client that does not would never acknowledge a part of a batch. So the broker 
 the parts back if no such acknowledgement follows.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from math import inf

@@ -1,7 +1,5 @@
 """Authenticates a connection, and asks its client for new credentials before they expire."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from typing import Final
 

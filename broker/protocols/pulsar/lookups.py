@@ -1,7 +1,5 @@
 """Finds the partitions and the owner of a topic, and the topics of a namespace."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

@@ -7,8 +7,6 @@ bit of its entry id says so. Another bit marks the chunks into which the broker 
 except the last. Clients acknowledge the chunks of an incomplete message, which must have no effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

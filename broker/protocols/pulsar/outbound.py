@@ -1,7 +1,5 @@
 """Turns a delivered entry into the batches that a Pulsar consumer receives."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Removes Confluent's prefix for a consumer with a schema, which would decode it as the value."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final, NamedTuple
 

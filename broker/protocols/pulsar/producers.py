@@ -4,8 +4,6 @@ After a refused batch, the broker stores no later one and closes the producer. I
 again all that has no receipt, so the order holds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -1,7 +1,5 @@
 """Encodes the deliveries of a run once for all consumers, and reads their acknowledgements."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final, cast
 

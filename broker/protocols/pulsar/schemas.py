@@ -1,7 +1,5 @@
 """Translates Pulsar's schemas and their commands for the registry."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Finds the chunks to redeliver. Some clients name only the last chunk of a message."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.api.requests import Delivery, EntryKey, MessagePosition

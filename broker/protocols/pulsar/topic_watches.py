@@ -6,8 +6,6 @@ and so it lists the namespace and applies the pattern itself. An older client ig
 stops polling once it has a watcher, so it gets none.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Sequence

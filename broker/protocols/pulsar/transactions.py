@@ -4,8 +4,6 @@ Any broker takes them, whichever coordinator the client names. The low half of P
 transaction's id. The client needs the high half only to choose its connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 

@@ -5,8 +5,6 @@ has room for one command per permit. With more, it stops reading its connection,
 that waits for any response never receives again.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The identity of a call, and the names of its topic and consumer group."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ Owners keep no state for this. Each broker lists the overdue messages in rounds,
 another producer in each round, because a producer without a checker never responds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from itertools import count

@@ -5,8 +5,6 @@ kind of consumer: the two kinds mean different things by ChangeInvisibleDuration
 a space and the name of the message's topic follow.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -4,8 +4,6 @@ The message group is the key, and the born time is the event time. System proper
 counterpart are stored as properties whose names begin with `rocketmq.`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import zlib

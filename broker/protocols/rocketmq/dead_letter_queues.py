@@ -3,8 +3,6 @@
 They are the namespace's topics `TOPIC-GROUP-dead`, and a topic that has the name itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from dataclasses import dataclass
 from typing import Final

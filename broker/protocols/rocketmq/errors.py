@@ -1,7 +1,5 @@
 """Converts errors to the status of a response."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

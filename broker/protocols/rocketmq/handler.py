@@ -1,7 +1,5 @@
 """The port for RocketMQ's clients."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final

@@ -3,8 +3,6 @@
 The checksum also covers the cluster and the topic, because scheduled ids repeat in others.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

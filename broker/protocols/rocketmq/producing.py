@@ -1,7 +1,5 @@
 """Sends and recalls messages, and ends transactions."""
 
-from __future__ import annotations
-
 from broker.access.rules import PRODUCE, Resource
 from broker.api.half_messages import Decide, Decision
 from broker.api.refusal import Refusal

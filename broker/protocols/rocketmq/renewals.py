@@ -1,7 +1,5 @@
 """Renews the leases of push consumers, for as long as their clients send requests or heartbeats."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterable, Sequence

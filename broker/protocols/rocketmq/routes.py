@@ -3,8 +3,6 @@
 A topic has one queue, whatever its number of partitions. The broker chooses the partition.
 """
 
-from __future__ import annotations
-
 from broker.api.refusal import Refusal
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller

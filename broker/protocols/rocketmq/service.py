@@ -4,8 +4,6 @@ All requests are registered as streams, which look the same on the wire. A reque
 read before its caller is authenticated. Errors go into the response's status, as clients expect.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

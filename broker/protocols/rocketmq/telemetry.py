@@ -1,7 +1,5 @@
 """Each client's telemetry stream, which carries its settings and the questions of check-backs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Translates between the registered addresses of brokers and their addresses for clients."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Refuses the calls that are meant for another cluster, whose broker had this address before."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import grpc

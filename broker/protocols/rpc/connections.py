@@ -1,7 +1,5 @@
 """Groups the streams of the SDK into entries of the register of connections."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager

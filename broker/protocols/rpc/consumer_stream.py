@@ -1,7 +1,5 @@
 """The Consume stream, which connects a client's frames to a `ConsumerSession`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Reads and writes the credentials in the metadata of a gRPC call."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.access.control import AccessControl

@@ -3,8 +3,6 @@
 They have the frames, the credentials and the handlers of a call from another broker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import logging

@@ -1,7 +1,5 @@
 """The calls Lookup and LookupTopics. Each topic is authorized and answered on its own."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The gRPC service `Messaging`, which translates plain protobuf messages for the gateway."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -3,8 +3,6 @@
 Each stream runs the same handler as in a call of its own, including authentication.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping

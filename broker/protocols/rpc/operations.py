@@ -1,7 +1,5 @@
 """The operation of each gRPC method outside `Admin`, whose rows are in `magnetar.admin.methods`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Opens gRPC channels to other brokers, with TLS if both sides support it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import grpc

@@ -1,7 +1,5 @@
 """Logs the clients that still connect without TLS, so that operators know when to require TLS."""
 
-from __future__ import annotations
-
 from inspect import iscoroutinefunction
 from typing import Any
 

@@ -4,8 +4,6 @@ gRPC's own threads complete the HTTP/2 handshake of a connection, so a handshake
 process runs. Only a reply to Hello proves that its event loop does.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The Produce stream, which connects a client's frames to a `ProducerSession`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import closing

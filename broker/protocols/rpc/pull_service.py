@@ -1,7 +1,5 @@
 """The unary calls Receive and Settle, for pull consumers."""
 
-from __future__ import annotations
-
 import logging
 
 from google.protobuf.message import DecodeError, Message

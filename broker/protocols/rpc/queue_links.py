@@ -1,7 +1,5 @@
 """Carries the links of `broker.cluster.links` between brokers, each on a gRPC stream."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from functools import partial

@@ -1,7 +1,5 @@
 """The Redrive call, which republishes dead letters and streams its progress to the client."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -4,8 +4,6 @@ The target address comes from the topic's record and the registered brokers, so 
 the relay connect to an address of its choice.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """The RenewCredentials call, which replaces the credentials of open streams."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

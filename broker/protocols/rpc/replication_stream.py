@@ -1,7 +1,5 @@
 """The Replicate stream, on which a peer cluster sends the messages of one topic."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

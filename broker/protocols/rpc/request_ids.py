@@ -1,7 +1,5 @@
 """Sets a request id for each gRPC call. The id comes from the client, or is generated."""
 
-from __future__ import annotations
-
 import logging
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """The gRPC port, which clients, operators and other brokers use."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -3,8 +3,6 @@
 An invalid frame ends only its own stream, with a typed error.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass

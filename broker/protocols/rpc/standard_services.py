@@ -3,8 +3,6 @@
 Like `/readyz` and `/openapi.json`, they need no credentials.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Converts between protobuf frames and the types of `broker.api.requests`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial

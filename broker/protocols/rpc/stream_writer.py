@@ -1,7 +1,5 @@
 """Queues and writes the outgoing frames of one gRPC stream."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """The WatchTopics stream, which sends the list of matching topics after each change."""
 
-from __future__ import annotations
-
 import asyncio
 
 from google.protobuf.message import DecodeError

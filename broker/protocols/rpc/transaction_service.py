@@ -1,7 +1,5 @@
 """The unary calls of the SDK's transactions."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial

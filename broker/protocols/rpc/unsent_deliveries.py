@@ -1,7 +1,5 @@
 """Pauses the consumers of a gRPC call while unsent deliveries use up their memory."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable

@@ -6,8 +6,6 @@ drops the frames that have no room. Once there is room, the stream ends with a r
 the client sends all that has no receipt again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

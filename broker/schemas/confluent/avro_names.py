@@ -1,7 +1,5 @@
 """Gives an Avro schema one spelling, and defines in it the named types of its references."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Deletes versions and subjects, and stores their settings."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from broker.schemas.confluent.errors import Code, Missing, Refused

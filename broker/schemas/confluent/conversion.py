@@ -1,7 +1,5 @@
 """Converts between Confluent's form of a schema, which has references, and that of a history."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Refusals with the codes of Confluent's API. The first three digits are the HTTP status."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from magnetar.errors import InvalidArgument, ResourceNotFound

@@ -1,7 +1,5 @@
 """Copies the documents that a JSON Schema refers to into its `$defs`. Nothing is fetched."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from hashlib import blake2b
 from typing import Any

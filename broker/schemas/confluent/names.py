@@ -1,7 +1,5 @@
 """Valid subjects, and the topics that they belong to."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -3,8 +3,6 @@
 Custom options stay uninterpreted, because clients do not send the files that define Confluent's.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Writes a descriptor as the text of a .proto file, without its comments and custom options."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 

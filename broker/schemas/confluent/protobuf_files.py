@@ -1,7 +1,5 @@
 """Joins a Protobuf file with its imports. Clients send it as text, or as a descriptor in base64."""
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64decode, b64encode

@@ -1,7 +1,5 @@
 """Adds versions to subjects, as a client's serializer or a migration does."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Compatibility levels and modes. A level is the policy `schema_compatibility`, if there is one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final

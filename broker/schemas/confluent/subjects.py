@@ -1,7 +1,5 @@
 """Reads the subjects and ids of a namespace. Versions count from 1 here, from 0 in a history."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field

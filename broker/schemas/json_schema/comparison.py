@@ -4,8 +4,6 @@ What cannot be proved is a problem. If a rule does not hold for all values at on
 each of the writer's branches, so branches that have no bearing on it are not multiplied out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Translates JSON Schemas into rules. Equal rules are one object, even in different documents."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Checks single values against rules. Patterns run in RE2, whose time is linear."""
 
-from __future__ import annotations
-
 import math
 from fractions import Fraction
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """What a writer may write. Each answer may include too many values, but leaves none out."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterable, Iterator

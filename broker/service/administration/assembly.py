@@ -1,7 +1,5 @@
 """Creates the objects that serve a broker's admin API. The gRPC and REST handlers share them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import NamedTuple

@@ -9,8 +9,6 @@ counts are summed. Any call may raise TopicNotFound, ConnectionFailed or Operati
 either of the last two, the call may or may not have taken effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Size limits and timeouts of administration requests."""
 
-from __future__ import annotations
-
 from typing import Final
 
 REQUEST_BYTES: Final = 1 << 20

@@ -6,8 +6,6 @@ So a handler, or an operation, that makes a second change needs that one's permi
 handler reads in order to answer is covered by the operation that it names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -3,8 +3,6 @@
 A route names one as `ops.Topics.unload`, and its handler calls it as `api.topics.unload`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Asks brokers at the same time, and says why some gave no answer."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final

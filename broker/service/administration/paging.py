@@ -4,8 +4,6 @@ Each broker sends only its rows up to the end of the page, and the broker of the
 A list whose rows are joined from several brokers uses `Columns.page_of` instead.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Finds the owner of a topic or partition and runs work there, locally or at another broker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Finds backups that have failed, or that hold up deletions for long."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds MQTT clients that keep being disconnected, fall behind or lose messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

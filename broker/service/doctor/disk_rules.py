@@ -1,7 +1,5 @@
 """Names what a bookie's disk has lost or cannot read, with the cause that the bookie reports."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 

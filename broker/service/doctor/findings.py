@@ -1,7 +1,5 @@
 """The kinds of findings, and the order in which they are shown."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable

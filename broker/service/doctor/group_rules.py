@@ -1,7 +1,5 @@
 """Finds why a Kafka group is behind, or gets no messages."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 Subscriptions, peers and transactions have rules of their own, which know more about them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final

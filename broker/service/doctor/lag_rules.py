@@ -1,7 +1,5 @@
 """Tells from a lag whether consumers are slow or stuck, and puts its rates into words."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.service.doctor.findings import LAGGING_S

@@ -1,7 +1,5 @@
 """Finds messages that were confirmed to their producers, but that a consumer will not get."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

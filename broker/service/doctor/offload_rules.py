@@ -1,7 +1,5 @@
 """Finds the problems of offloading, and of the brokers' object store."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

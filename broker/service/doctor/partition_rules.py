@@ -1,7 +1,5 @@
 """Reports the topics that need more partitions, and what prevents them from getting more."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from broker.cluster.balance.resize_decision import TopicUse, describe, why_growth_is_useless

@@ -1,7 +1,5 @@
 """Describes the permissions that miss the user or the queue that they name, or reach two users."""
 
-from __future__ import annotations
-
 from broker.service.doctor.findings import WARNING, Code, magnetar
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import Acl, PatternPermission

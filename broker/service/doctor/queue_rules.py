@@ -1,7 +1,5 @@
 """Finds out why a queue grows, and why messages reach no queue."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Finds the clients that keep being refused, with one finding for all that share a cause."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ A broker cannot know whether systemd, Compose or Kubernetes runs another server.
 words what to start, and its command shows the state of the servers.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import shlex

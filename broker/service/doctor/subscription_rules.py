@@ -1,7 +1,5 @@
 """Finds out why a subscription's consumers get no messages, or fall behind."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Finds the tenants that have reached a limit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds out why a topic's producers wait, and why its space is not freed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds the open transactions that hold consumers back, so that these are not blamed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final

@@ -6,8 +6,6 @@ subscription. Ledger ids repeat in other clusters and after a restore, so a posi
 acknowledge another message.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from functools import partial

@@ -5,8 +5,6 @@ permissions and limits as to a direct client. The objects here only cache the ow
 They are dropped without closing, because closing would end the leases.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress

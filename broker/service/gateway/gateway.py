@@ -1,7 +1,5 @@
 """The entry point for requests that any broker serves, shared by all protocol handlers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress

@@ -1,7 +1,5 @@
 """The pull consumer of a RocketMQ group, which tells each partition the filters of all (H6)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial

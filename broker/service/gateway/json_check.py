@@ -1,7 +1,5 @@
 """Refuses JSON that a caller sends to a topic whose schema is binary."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

@@ -4,8 +4,6 @@ All unnamed requests for a topic share one producer, so their messages share bat
 have the broker's own permissions: the gateway authorizes each request before it gets here.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress

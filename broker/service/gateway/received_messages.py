@@ -1,7 +1,5 @@
 """Converts pulled messages to those of a response, one column of an entry at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate, chain, groupby, repeat, takewhile
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """The requests and results of the gateway. Constructors raise InvalidArgument."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta

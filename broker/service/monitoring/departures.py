@@ -1,7 +1,5 @@
 """Remembers the brokers that have disappeared, because the metadata keeps no trace of them."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from magnetar.runtime.clock import Clock

@@ -1,7 +1,5 @@
 """Samples a broker's rates, latency, backlog and storage, and keeps the last hour in memory."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from operator import add, sub

@@ -9,8 +9,6 @@ A node is read again when its watch fires. Reads are paced, so a cluster at rest
 The names come from the cache, so nothing is listed when a broker joins or leaves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterator

@@ -1,7 +1,5 @@
 """The lag of each subscription and Kafka group in one topic or partition, without I/O."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ Reading all records is slow in a large cluster. Ledgers are therefore grouped by
 they use, and the groups are kept. They can be judged at once when a bookie goes down.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

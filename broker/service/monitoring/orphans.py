@@ -3,8 +3,6 @@
 A topic stores its figures when it is unloaded, so a crash affects only those that were loaded.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final

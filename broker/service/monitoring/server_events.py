@@ -4,8 +4,6 @@ Every broker logs what it sees. The history has its own list of the running serv
 first broker that writes finds a difference, and a broker that starts finds what it has missed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -4,8 +4,6 @@ The state ledger is read without fencing, so no broker becomes the topic's owner
 crash, the result may include a last change that was not confirmed, and that the next owner drops.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence

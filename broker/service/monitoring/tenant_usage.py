@@ -5,8 +5,6 @@ Storage is the sum of two parts that do not overlap: the sizes in topics' record
 inventory follows whether or not a topic is loaded, and the open ledgers, which only owners know.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -4,8 +4,6 @@ Message counts are stored as totals, so removing a point loses detail, but no me
 topics, each is sampled less often and keeps fewer points.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import deque
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Adds up the histories that the present and former owners have of some partitions."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

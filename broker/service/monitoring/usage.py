@@ -1,7 +1,5 @@
 """One row of figures for each topic, cheap enough to compute for all topics of a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Reads what coordinators had stored about a topic at the moment of a backup."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 

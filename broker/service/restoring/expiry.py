@@ -1,7 +1,5 @@
 """Says what the policies and queues of a backup expire as soon as it is restored."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Copies a topic from a backup and creates it, and stores the progress."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

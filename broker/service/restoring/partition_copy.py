@@ -3,8 +3,6 @@
 The ledgers need new ids: the original may still use the old ones, or bookies have deleted them.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

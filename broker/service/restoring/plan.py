@@ -1,7 +1,5 @@
 """Finds a topic in a backup, and refuses what cannot be restored. It changes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace

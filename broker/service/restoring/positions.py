@@ -1,7 +1,5 @@
 """Maps the entries of a log in a backup to those of its copy, whose ledgers have new ids."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 
 from magnetar.ids import LedgerId

@@ -4,8 +4,6 @@ The topic's own record comes last, and decides the outcome. The restore's start 
 of all its records, which tells them from those of other topics with the same name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace

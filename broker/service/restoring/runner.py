@@ -1,7 +1,5 @@
 """Starts the restore of a topic, and ends one whose broker has stopped. One runs at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import replace

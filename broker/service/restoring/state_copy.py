@@ -1,7 +1,5 @@
 """Adapts a partition's state records to its copy, without I/O. Ordinals stay as they are."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Reads the state records of a backup's topics."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Describes a compacted run from its ledger alone, after a restore has lost the topic's record."""
 
-from __future__ import annotations
-
 from broker.topic.compaction.rewrite import RunFigures
 from broker.topic.log.compacted_entry import CompactedEntry, parse_block
 from ledger.driver import ReadHandle

@@ -1,7 +1,5 @@
 """Finds the ages that make compaction due, and the expiry of compacted messages."""
 
-from __future__ import annotations
-
 import math
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Compacts one topic on request or by its policy, and continues after a failure or a takeover."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

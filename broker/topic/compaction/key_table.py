@@ -1,7 +1,5 @@
 """Maps keys to ordinals in 32 bytes per key, whatever the length of the keys."""
 
-from __future__ import annotations
-
 import struct
 from array import array
 from hashlib import blake2b

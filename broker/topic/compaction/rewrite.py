@@ -1,7 +1,5 @@
 """Writes a new compacted run from the old one and the log entries that follow it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import replace

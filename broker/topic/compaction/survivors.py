@@ -1,7 +1,5 @@
 """Decides which messages one pass of compaction keeps (C2, C3). It does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """How many messages a consumer, and a subscription as a whole, may be sent now."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.settings import BrokerLimits

@@ -1,7 +1,5 @@
 """Sends all chunks of a message to one consumer of a shared subscription."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

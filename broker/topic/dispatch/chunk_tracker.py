@@ -4,8 +4,6 @@ A producer that reconnects can store a chunk twice, and Pulsar's clients then di
 A cumulative acknowledgement can cover the first chunks of a message that has not ended yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Final

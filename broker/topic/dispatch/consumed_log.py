@@ -1,7 +1,5 @@
 """A topic's log as the consumers of one subscription read it."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 from broker.topic.log.chunk_positions import last_complete

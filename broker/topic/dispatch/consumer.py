@@ -1,7 +1,5 @@
 """One consumer as dispatch sees it: its permits, its limits and the way to its client."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

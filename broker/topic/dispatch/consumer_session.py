@@ -1,7 +1,5 @@
 """The broker's side of one connected consumer or reader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Protocol

@@ -1,7 +1,5 @@
 """The interface through which a subscription dead-letters messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

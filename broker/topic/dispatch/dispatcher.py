@@ -5,8 +5,6 @@ consumers share them. Dispatch runs in *passes*: it sends up to `PASS_BYTES`, an
 event loop. A consumer at the end of the log *follows* it without passes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Caches log entries that wait for delivery or redelivery, and reads them again after eviction."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Container

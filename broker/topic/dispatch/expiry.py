@@ -9,8 +9,6 @@ readers, and compacted ones do not for consumers with `read_compacted`.
 Append times never decrease, so setting a clock back makes messages expire late, never early.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from broker.topic.dispatch.dead_letter_port import DeadLetters

@@ -1,7 +1,5 @@
 """Chooses the active member of a failover subscription."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 

@@ -1,7 +1,5 @@
 """The ways in which delivered messages can return."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from magnetar.dead_letter import ABORTED_REASON

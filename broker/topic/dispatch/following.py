@@ -5,8 +5,6 @@ can be reached. Whatever schedules or runs another pass ends it. The state after
 as after a pass.
 """
 
-from __future__ import annotations
-
 from broker.topic.dispatch.consumer import Consumer
 from broker.topic.dispatch.new_entries import NewEntries
 from broker.topic.dispatch.sender import Sender

@@ -1,7 +1,5 @@
 """Pauses the subscriptions that two brokers must not serve at once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Protocol

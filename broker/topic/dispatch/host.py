@@ -1,7 +1,5 @@
 """What dispatch needs from its subscription, which is in a package above it."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from broker.topic.dispatch.dead_letter_port import DeadLetters

@@ -4,8 +4,6 @@ They are kept in runs of consecutive entries, with one mask for each consumer. T
 bodies, and need not begin and end where those of the log do.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence

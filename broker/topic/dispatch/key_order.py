@@ -12,8 +12,6 @@ State is kept per key, so two keys in the same slot never block each other. This
 the caller reports events, and asks which consumer may get a message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from enum import Enum, auto
 from heapq import heappop, heappush

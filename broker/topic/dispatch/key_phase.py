@@ -1,7 +1,5 @@
 """The state machine that decides which consumer may get the messages of one key."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import IntEnum, auto
 

@@ -1,7 +1,5 @@
 """Helpers for masks. A mask is a bitmap in which bit i selects message i of a log entry."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from heapq import heapify, heappop, heappush
 

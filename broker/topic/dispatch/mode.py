@@ -3,8 +3,6 @@
 The mode changes only while the subscription has no consumers.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property
 

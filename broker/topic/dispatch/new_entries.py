@@ -1,7 +1,5 @@
 """A topic's newest entries, examined once for all subscriptions that follow the log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds the new entries that can be sent together, because none needs a decision of its own."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 
 from broker.topic.dispatch.sender import Sender

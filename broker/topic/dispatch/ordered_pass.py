@@ -1,7 +1,5 @@
 """Dispatch with key ordering. Messages are routed one by one, and sent grouped by entry or run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

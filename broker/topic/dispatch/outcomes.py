@@ -1,7 +1,5 @@
 """Decides what happens to messages that return: a redelivery, a delay or dead-lettering."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import replace

@@ -4,8 +4,6 @@ Each is *queued* for the next consumer, *in flight* to one, or *waiting*, and `O
 moves it between these states. It does no I/O. The rest of dispatch may read its parts.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence

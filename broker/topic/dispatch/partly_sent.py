@@ -1,7 +1,5 @@
 """Lets the memory budget evict the entries of which a subscription has sent only a part."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Picks the consumer that gets a subscription's next messages."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable

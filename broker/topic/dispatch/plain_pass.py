@@ -1,7 +1,5 @@
 """Dispatch without key ordering: each message goes to the next consumer."""
 
-from __future__ import annotations
-
 from broker.topic.dispatch.capacity import NO_BOUND
 from broker.topic.dispatch.consumer import Consumer
 from broker.topic.dispatch.next_run import next_run

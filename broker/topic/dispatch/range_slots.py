@@ -1,7 +1,5 @@
 """Assigns keys to the consumers that have named their hash ranges. A key may have no owner."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Hashable, Sequence
 from operator import itemgetter

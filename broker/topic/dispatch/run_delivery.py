@@ -1,7 +1,5 @@
 """The delivery of several whole entries, which a handler encodes once for all subscriptions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Sequence
 
 from broker.api.requests import Delivery

@@ -1,7 +1,5 @@
 """Sends messages to consumers: records them as in flight, counts them, and hands them over."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Divides the messages of one entry among the consumers of a shared subscription."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

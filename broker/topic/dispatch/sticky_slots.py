@@ -5,8 +5,6 @@ consumers that have the most. When a consumer leaves, its slots go to the consum
 fewest. This moves as few keys as possible.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Hashable
 from zlib import crc32

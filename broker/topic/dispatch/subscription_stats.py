@@ -1,7 +1,5 @@
 """A snapshot of a subscription's statistics, and the reasons why delivery is blocked."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum

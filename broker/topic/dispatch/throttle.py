@@ -1,7 +1,5 @@
 """Limits a dispatcher to the dispatch rates of its subscription, its topic and its tenant."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from broker.topic.log.stored_entry import StoredEntry

@@ -1,7 +1,5 @@
 """Answers the questions about a subscription's dispatch, without changing anything."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from broker.api.requests import EntryKey

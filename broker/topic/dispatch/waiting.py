@@ -1,7 +1,5 @@
 """Tracks messages that wait for redelivery, for a blocked key, or to be dead-lettered."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from enum import IntEnum
 from heapq import heappop, heappush

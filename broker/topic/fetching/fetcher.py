@@ -1,7 +1,5 @@
 """Reads one topic by offset. A message's offset is its ordinal."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """Remembers the offsets that clients ask for, which show where one without a commit begins."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from magnetar.runtime.clock import Clock

@@ -1,7 +1,5 @@
 """The messages waiting to be copied to another topic, and the next batch of copies."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable

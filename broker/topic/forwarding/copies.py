@@ -1,7 +1,5 @@
 """Copies messages for another topic, keeping their payloads and checksums."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence, Set
 from typing import Protocol
 

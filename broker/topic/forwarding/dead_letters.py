@@ -1,7 +1,5 @@
 """Copies a subscription's failed messages to its dead-letter topic, then acknowledges them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Protocol

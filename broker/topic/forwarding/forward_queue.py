@@ -6,8 +6,6 @@ with the same name. That producer's last sequence id shows whether the planned b
 message is lost or duplicated. A former owner cannot write a plan, and therefore sends nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

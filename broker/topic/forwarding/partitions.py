@@ -1,7 +1,5 @@
 """Routes dead letters and redriven messages to partitions by key, as a producer does."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from broker.topic.forwarding.batch import Piece

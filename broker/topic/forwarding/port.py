@@ -1,7 +1,5 @@
 """The interface through which a broker publishes to other topics."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from broker.api.requests import Principal, RedriveProgress, RedriveRequest

@@ -11,8 +11,6 @@ A subscription keeps all later messages, so a missing one is created only if the
 letter, or if another message will move.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress

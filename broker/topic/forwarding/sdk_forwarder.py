@@ -4,8 +4,6 @@ Producers are pooled. A released producer stays open for reuse. It is closed whe
 for too long, or when the pool needs room for another producer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import OrderedDict

@@ -3,8 +3,6 @@
 Each pair of subscription and target topic has its own queue, which is created on first use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Finds the entries at which chunked messages begin and end."""
 
-from __future__ import annotations
-
 from typing import Final, Protocol
 
 from broker.topic.log.stored_entry import StoredEntry

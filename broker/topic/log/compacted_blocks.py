@@ -1,7 +1,5 @@
 """Finds entries in a topic's compacted run by binary search over its blocks."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final

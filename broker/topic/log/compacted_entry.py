@@ -11,8 +11,6 @@ A block is one entry of the run's ledger. All numbers are little-endian.
         the body: the original prefix, and a batch
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A topic's log as a consumer with `read_compacted` sees it: the compacted run, then the rest."""
 
-from __future__ import annotations
-
 from broker.api.requests import InitialPosition, MessagePosition
 from broker.topic.log.compacted_blocks import Earlier
 from broker.topic.log.compacted_entry import CompactedEntry

@@ -1,7 +1,5 @@
 """Reduces ("cuts") an entry to the messages that one consumer is to receive."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Container
 from typing import NamedTuple

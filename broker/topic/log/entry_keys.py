@@ -1,7 +1,5 @@
 """Reads the keys of an entry's messages. Pulsar's batches are not converted for that."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

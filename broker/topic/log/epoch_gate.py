@@ -1,7 +1,5 @@
 """Stops a `LogReader` at the start of each layout epoch, until it may pass (Z3)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

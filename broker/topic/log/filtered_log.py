@@ -4,8 +4,6 @@ Skipped messages count as acknowledged, unless they are kept for another filter.
 the event loop after a fixed amount of work (`PASS_STEPS`), even in the middle of a batch.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress

@@ -5,8 +5,6 @@ skipped automatically. A reader reports the loss and stops before it, and contin
 operator has skipped the lost messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import Final

@@ -6,8 +6,6 @@ be of equal size. The estimated size of a backlog is therefore off by at most on
 ledger. In a long ledger, it is off by a fraction of a percent of the ledger's size.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence

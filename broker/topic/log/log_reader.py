@@ -1,7 +1,5 @@
 """Reads a topic's log for one subscription, from the tail cache or by reading ahead."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 from collections import deque

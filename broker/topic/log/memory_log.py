@@ -6,8 +6,6 @@ dropped at any time, and everything is lost when the topic closes. Segments that
 spilled to the bookies. They keep their positions.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Reads a topic's owed runs: copies of the messages that clients need after their retention."""
 
-from __future__ import annotations
-
 import logging
 from functools import cached_property
 

@@ -1,7 +1,5 @@
 """An entry of a topic's log that has its ordinals, but no position yet."""
 
-from __future__ import annotations
-
 from typing import Protocol, cast
 
 from ledger.append import Append, OnAppendedMany

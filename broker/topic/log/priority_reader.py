@@ -1,7 +1,5 @@
 """Reads a log for one subscription by priority: the highest first, and each in log order (Y1)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

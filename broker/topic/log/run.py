@@ -3,8 +3,6 @@
 An entry's *place* is its index in a run. In a run's mask, bit i selects the run's i-th message.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterator, Sequence

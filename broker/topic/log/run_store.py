@@ -3,8 +3,6 @@
 `ledger.schedule_runs` implements it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Counts the messages that a subscription's filter skips, by their tags."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from typing import Final

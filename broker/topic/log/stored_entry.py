@@ -1,7 +1,5 @@
 """A parsed entry of a topic's log."""
 
-from __future__ import annotations
-
 from broker.api.requests import EntryKey
 from ledger.position import Position
 from magnetar.entry import (

@@ -1,7 +1,5 @@
 """Caches the newest entries of all topics, so that caught-up consumers need no bookies."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Final

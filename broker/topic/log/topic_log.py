@@ -1,7 +1,5 @@
 """A topic's log in terms of messages: assigns ordinals and append times, and searches by them."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ Each use is guaranteed a small part, and may take more while the others leave it
 passes through several uses, so the guarantees keep an earlier one from blocking a later one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Limits the entries that all subscriptions of a broker have read but not delivered."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from typing import Final, NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """One use's part of a broker's memory budget, and the accounts that draw on it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """The share for batches that are being written, which shrinks while bookies are slow."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

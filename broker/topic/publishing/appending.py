@@ -4,8 +4,6 @@ A batch that needs a decision leaves this path in `publish`, and returns to it a
 stored in the log. A batch is confirmed once an ack quorum of bookies has stored it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ A topic without restrictions has a *credit*: it takes that many bytes without as
 rates and limits again. Each event that can add a restriction must reset the credit.
 """
 
-from __future__ import annotations
-
 from broker.settings import BrokerLimits
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.memory.share import Account

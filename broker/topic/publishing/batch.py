@@ -1,7 +1,5 @@
 """The one object that stands for a producer's batch, from its arrival to its receipt."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

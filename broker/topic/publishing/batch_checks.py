@@ -1,7 +1,5 @@
 """Finds the reasons for which a topic cannot store a batch, whatever its sequence ids."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from crc32c import crc32c

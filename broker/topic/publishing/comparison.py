@@ -1,7 +1,5 @@
 """Decides which messages of a batch with used sequence ids repeat stored ones, without I/O."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 
 from broker.api.requests import StoredRun

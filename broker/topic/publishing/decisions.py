@@ -4,8 +4,6 @@ Such a batch is delayed, transactional or possibly a duplicate, or its topic has
 wait for the publish rate or for earlier writes, and is then stored, answered or refused.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

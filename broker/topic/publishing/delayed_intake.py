@@ -1,7 +1,5 @@
 """Stores producers' delayed batches in the topic's schedule, and completes their receipts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from enum import Enum
 from functools import partial

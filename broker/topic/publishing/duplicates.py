@@ -1,7 +1,5 @@
 """Counts the messages that were confirmed as repeats, for the statistics and the metrics."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.topic.publishing.host import TopicCounters

@@ -1,7 +1,5 @@
 """What publishing needs of its topic, and the counters that it shares with other topics."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Changes a partition's named messages by their versions, for replacements across partitions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from typing import Final

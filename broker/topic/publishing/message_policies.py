@@ -1,7 +1,5 @@
 """Checks new messages against the policies on encryption and delays."""
 
-from __future__ import annotations
-
 from magnetar.entry import EntryHeader, EntryView, Flag, WireProtocol, pulsar
 from magnetar.entry.foreign import foreign_part
 from magnetar.errors import InvalidArgument

@@ -1,7 +1,5 @@
 """Reads the stored batches with which repeats are compared."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from broker.topic.log.holes import LOST

@@ -1,7 +1,5 @@
 """Batching and a producer for messages that a broker publishes on behalf of its clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Final, Protocol

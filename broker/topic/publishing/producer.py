@@ -1,7 +1,5 @@
 """One producer's batches, receipts and sequence ids. Its receipts keep the order of its batches."""
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable

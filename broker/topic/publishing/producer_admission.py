@@ -5,8 +5,6 @@ after a reconnect. A shared producer that is admitted meanwhile *displaces* it. 
 keeps its epoch if the shared one leaves at once without a batch, as when a partition refuses it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

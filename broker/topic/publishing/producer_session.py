@@ -1,7 +1,5 @@
 """One producer as its handler sees it. It takes batches, and says when the next one must wait."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

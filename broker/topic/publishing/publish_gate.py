@@ -5,8 +5,6 @@ arrives while the topic is being terminated, the response waits until the termin
 or failed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol

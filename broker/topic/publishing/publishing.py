@@ -1,7 +1,5 @@
 """Opens and closes a topic's producers, and connects the parts that store their batches."""
 
-from __future__ import annotations
-
 import re
 
 from broker.api.requests import (

@@ -5,8 +5,6 @@ number its messages from the start. A batch that is sent again has the original'
 payload, so those decide.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol

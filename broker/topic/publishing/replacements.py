@@ -1,7 +1,5 @@
 """Holds back the receipt of named messages until they have replaced those in other partitions."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

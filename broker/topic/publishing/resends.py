@@ -5,8 +5,6 @@ the message ids of its original, and any other message an error. If the original
 forgotten, the message is taken for a repeat, and its receipt has no position.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -1,7 +1,5 @@
 """Reports to waiting producers why writes are blocked, such as too few bookies or full disks."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

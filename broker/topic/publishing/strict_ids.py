@@ -5,8 +5,6 @@ higher epoch. The stored sequence id is the epoch followed by the unwrapped numb
 always increases, and a replay of the log restores the epoch too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Final

@@ -1,7 +1,5 @@
 """Describes the idempotent producers that a topic knows."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final, NamedTuple
 

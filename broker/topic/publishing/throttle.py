@@ -8,8 +8,6 @@ The broker does not read the stream of a waiting producer, so at most one frame 
 queued. Other streams on the same connection are not affected.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What all topics of a broker share within one turn of the event loop."""
 
-from __future__ import annotations
-
 import logging
 
 from broker.topic.publishing import producer

@@ -6,8 +6,6 @@ known to be stored does, and any other batch is stored without deduplication. Th
 be part of the same transaction, or both of none, because it may have been aborted.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from broker.topic.state.deduplication import Source

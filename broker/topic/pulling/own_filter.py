@@ -1,7 +1,5 @@
 """Applies a group member's own filter to its deliveries, while other members have other filters."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from itertools import chain

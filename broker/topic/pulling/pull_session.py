@@ -5,8 +5,6 @@ messages count as failed and are redelivered. If a call is cancelled, its messag
 without counting as failed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

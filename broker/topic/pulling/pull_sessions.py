@@ -5,8 +5,6 @@ some time. Messages can still be acknowledged after their session has ended, eve
 moved to another broker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Callable

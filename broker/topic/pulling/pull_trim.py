@@ -1,7 +1,5 @@
 """Trims the messages collected for a pull to the requested size."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from broker.api.requests import Delivery, MessagePosition

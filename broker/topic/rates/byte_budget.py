@@ -1,7 +1,5 @@
 """Divides a broker's memory for pending messages between tenants, and between their topics."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Token buckets for messages and bytes. They do no I/O, and callers pass in the time."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Shares a dispatch rate among dispatchers, which are served in rotation."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Limits how often each consumer connects to a topic."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.api.requests import OpenConsumer

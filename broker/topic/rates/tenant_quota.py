@@ -4,8 +4,6 @@
 that the tenant uses in the cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 

@@ -4,8 +4,6 @@ The messages are then sent again. Rewinding too far is harmless, because the pee
 duplicates.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace

@@ -5,8 +5,6 @@ acknowledgements already sent. After a reconnect all acknowledgements are sent a
 harmless.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 Links replicate such a cursor like that of a subscription. It has no consumers, settings or backlog.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final

@@ -3,8 +3,6 @@
 The sending cluster uses the summary to find out which messages to resend.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

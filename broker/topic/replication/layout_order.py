@@ -4,8 +4,6 @@ A link sends one layout epoch at a time. When the peer has confirmed the earlier
 partitions, it is asked to start an epoch of its own, so its marks separate the same messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The interface through which replication reaches other clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 

@@ -7,8 +7,6 @@ loads a topic, it derives a large number (the *offset*) from its clock and adds 
 in new origin ids.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.topic.replication.replica import Replica

@@ -4,8 +4,6 @@ The receiver answers each part with a receipt as soon as it arrives. Receipts mo
 `pacing`, and show that a slow link is alive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -6,8 +6,6 @@ queuing: the link that has been charged least goes first. Heartbeats and acknowl
 turn.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections import deque

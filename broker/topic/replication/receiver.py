@@ -6,8 +6,6 @@ acknowledgements can shrink the backlog, and they would be stuck behind the bloc
 same link.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import cached_property

@@ -4,8 +4,6 @@ The subscription that stores a redrive's progress is replicated. So while the si
 any of them may redrive. Without contact, only the site that is responsible for a letter does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """One cluster's copy of a topic. All replication components share this object."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Replicates a topic to one peer cluster: tracks what the peer has confirmed, and reconnects."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 Messages from one cluster reach another by exactly one path (G2).
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from broker.topic.state.origin_map import HERE, cluster_of

@@ -4,8 +4,6 @@ The peer may know of changes that a restore has lost (G15), or that a lost clust
 peer (G9).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Gives replicated batches the schema versions of the receiving cluster. Each link starts anew."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from broker.schemas.registry import UNKNOWN_VERSION

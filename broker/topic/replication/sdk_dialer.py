@@ -1,7 +1,5 @@
 """Connects to peer clusters over gRPC, using the SDK to look up each topic's owner."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final

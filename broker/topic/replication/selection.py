@@ -5,8 +5,6 @@ split into ranges of consecutive messages, and each range is sent as a separate 
 needed because a replicated batch carries only its first message's id, and so cannot have gaps.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Sends a topic's messages over one link, with many frames in flight, until the link fails."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

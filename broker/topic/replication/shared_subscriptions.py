@@ -3,8 +3,6 @@
 The cursor of a consumer group counts as a subscription here.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Tracks the clusters that send their own messages, and notices when one stops doing so (G9)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

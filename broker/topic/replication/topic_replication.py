@@ -1,7 +1,5 @@
 """Replication of one topic: a replicator for each peer that it sends to, and one receiver."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Decides what a cluster does with a value that a peer offers (G11, G12). It does no I/O."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import NamedTuple
 

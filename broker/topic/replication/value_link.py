@@ -1,7 +1,5 @@
 """What both ends of a comparison of values share: their stream, and how they store a value."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Mapping

@@ -1,7 +1,5 @@
 """Answers a peer's comparison of values, and stores those that this cluster lacks (G11, G12)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

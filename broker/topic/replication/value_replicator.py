@@ -1,7 +1,5 @@
 """Decides when a compacted topic's values are compared with one peer, and keeps the result."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

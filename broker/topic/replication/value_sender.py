@@ -5,8 +5,6 @@ memory at both ends. For each range it offers a summary of every value, and then
 ones in their order.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds the latest message of each key in a compacted topic, in bounded memory."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import AsyncIterator, Iterator
 from hashlib import blake2b

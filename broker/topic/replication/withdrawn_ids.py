@@ -5,8 +5,6 @@ are listed under an origin that no peer has. Passing them then acknowledges noth
 the peer's copies are not taken for duplicates. The same goes for ledgers that the restore lacks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

@@ -4,8 +4,6 @@ A dead letter or a redriven message crosses on the link of its target topic, and
 acknowledgement on this topic's. If the acknowledgement came first, a peer would have neither.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator

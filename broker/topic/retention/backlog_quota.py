@@ -16,8 +16,6 @@ While the quota is exceeded, its policy decides what happens:
 - evict: the subscriptions' cursors advance past the oldest messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Iterator

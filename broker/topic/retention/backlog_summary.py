@@ -1,7 +1,5 @@
 """Finds the size and age of each backlog, and sums up a topic that is being unloaded."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from operator import attrgetter

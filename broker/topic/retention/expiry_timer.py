@@ -5,8 +5,6 @@ the policy `dead_letter_expired` is set. Otherwise expired messages are simply d
 not urgent, so it is left to periodic maintenance.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Finds the messages that retention keeps because their timestamps were in the future."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from broker.topic.log.holes import LOST

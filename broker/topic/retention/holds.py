@@ -4,8 +4,6 @@ A `HoldKind` says how retention, the backlog quota, deletion and the statistics 
 feature adds its own through `TopicFeature.holds`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 

@@ -6,8 +6,6 @@ starts a new in-memory segment. If a dropped message was still unacknowledged, t
 and counted per subscription, topic and broker. A queue's topic spills such messages to the bookies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import OrderedDict

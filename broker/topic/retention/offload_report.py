@@ -1,7 +1,5 @@
 """Reports which of a topic's ledgers are offloaded, and why the bookies still have the others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

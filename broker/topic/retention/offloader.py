@@ -1,7 +1,5 @@
 """Offloads one topic's closed ledgers, by its policies or on request, in the background."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The interface through which a feature says which single messages its clients are owed."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Writes a topic's owed runs: copies owed messages out of the log, and rewrites the copies."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import replace

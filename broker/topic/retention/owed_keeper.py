@@ -5,8 +5,6 @@ deletes a ledger, one pass copies what any such client is owed into an *owed run
 rewritten once half of it is no longer owed, and runs of similar size are merged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Hashable

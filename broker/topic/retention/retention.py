@@ -11,8 +11,6 @@ is idle and fully consumed, or much of it is consumed. An idle ledger that is to
 closed at its maximum age.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest

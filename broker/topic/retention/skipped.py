@@ -3,8 +3,6 @@
 Pulsar's clients, and the SDK up to 0.6, ask for the latest position even if their user did not.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ The rules are those of `retention`. A ledger with no reason to be kept is delete
 maintenance run.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from enum import Enum

@@ -4,8 +4,6 @@ Retention, the backlog quota, deletion, the space report, the statistics and the
 unloaded topic all read it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from broker.api.transactions import shown

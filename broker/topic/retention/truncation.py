@@ -3,8 +3,6 @@
 The subscriptions and the deduplication state are kept, and message numbering continues.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 
 from broker.topic.log.topic_log import TopicLog

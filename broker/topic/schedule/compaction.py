@@ -10,8 +10,6 @@ At most one flush and one merge are in progress at a time. Failed writes are ret
 kept until the new run is complete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import logging

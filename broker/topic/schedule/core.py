@@ -23,8 +23,6 @@ The states of a message::
                           CANCELLED
 """
 
-from __future__ import annotations
-
 import heapq
 from array import array
 from collections.abc import Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ A commit moves the message to the present, and a rollback cancels it. Both are c
 sort key that the message had while it was undecided, so the first decision stands.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Remembers which delayed messages were cancelled or rescheduled, to answer later requests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

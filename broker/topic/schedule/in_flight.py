@@ -1,7 +1,5 @@
 """Tracks the schedule records that are being written, and the earliest message that they affect."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from magnetar.entry import ScheduleMark

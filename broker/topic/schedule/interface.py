@@ -1,7 +1,5 @@
 """The results of cancelling, rescheduling and listing delayed messages."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 

@@ -6,8 +6,6 @@ time later than requested. When the requested time comes, this module reschedule
 front of the schedule, using an ordinary `Moved` record.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import logging

@@ -1,7 +1,5 @@
 """Prefetches the delayed messages that will soon be due from the sorted runs on the bookies."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Limits the total memory of a broker's schedules, and chooses which schedule to flush."""
 
-from __future__ import annotations
-
 import logging
 from typing import Protocol
 

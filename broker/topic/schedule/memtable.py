@@ -1,7 +1,5 @@
 """The part of a schedule that is not flushed to a sorted run yet: batches and tombstones."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """A batch of delayed messages in memory, some of which are still pending."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence

@@ -20,8 +20,6 @@ records. A cancellation uses no number. A target is a message's sort key (i64 du
 number) followed by its id (u64 ledger, i64 entry, u32 index).
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 from enum import IntEnum

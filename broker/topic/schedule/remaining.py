@@ -1,7 +1,5 @@
 """The error for deleting or terminating a topic that still has delayed messages."""
 
-from __future__ import annotations
-
 from magnetar.errors import ResourceInUse
 
 

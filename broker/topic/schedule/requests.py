@@ -5,8 +5,6 @@ MOVED are returned once the change is stored in the schedule. DELIVERED is retur
 is stored in the topic's log.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from itertools import takewhile

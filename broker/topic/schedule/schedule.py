@@ -5,8 +5,6 @@ completed write, and by a timer at the next due time. Only a few log appends are
 When nothing more is due, firing pauses briefly, so that the next entry holds more messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence

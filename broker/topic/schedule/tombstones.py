@@ -3,8 +3,6 @@
 A tombstone says that a delayed message was cancelled or rescheduled.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable
 

@@ -9,8 +9,6 @@ application has seen a redelivery. It covers an aborted message only in these ca
 - The client has started again since then, so that it has no message from before the abort.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import islice

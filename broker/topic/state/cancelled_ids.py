@@ -1,7 +1,5 @@
 """Remembers the origin ids of cancelled delayed messages, for peers that are restored (G15)."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import groupby, islice

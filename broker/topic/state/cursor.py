@@ -6,8 +6,6 @@ chunk exists only if one of its messages is acknowledged. A million scattered ho
 few hundred kilobytes, and a range without holes costs almost nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from metadata.gaps import NO_GAPS, Gaps

@@ -13,8 +13,6 @@ Changes are written to the state ledger (`take_changes`). A new owner reads them
 the log's tail (`replay`) before anything is published.
 """
 
-from __future__ import annotations
-
 import marshal
 import zlib
 from collections import deque

@@ -4,8 +4,6 @@ Such a batch has one offset, and so one bit in a cursor, but Pulsar's clients ac
 its messages. The cursor's bit is set once none is left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final

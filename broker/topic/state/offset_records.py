@@ -1,7 +1,5 @@
 """The state records about the offsets of a log."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import IntEnum, unique
 from typing import Final

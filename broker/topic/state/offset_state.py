@@ -1,7 +1,5 @@
 """What a topic stores about the offsets of its log."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """A heap of log entries by offset, used to find acknowledged entries without a full scan."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from heapq import heapify, heappop, heappush
 

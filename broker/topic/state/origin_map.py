@@ -5,8 +5,6 @@ number there. Neighbouring messages usually have consecutive ids, so the map sto
 (`OriginRun`). If only one cluster publishes, there is one range per ledger.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
 from operator import attrgetter

@@ -4,8 +4,6 @@ Only traces read this. An ordinary acknowledgement is not noted: a message that 
 passed, and that is in no range, was acknowledged.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

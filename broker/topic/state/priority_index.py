@@ -4,8 +4,6 @@ It costs one bit per entry and priority in use. Like the deduplication state, ch
 with each checkpoint, and the rest is found by a replay of the log.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ it responds to the producer.
 next state.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass

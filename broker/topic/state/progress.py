@@ -4,8 +4,6 @@
 Other code may read its `cursor`, `counts`, `passed` and `aborted`, but never changes them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ A redriven message names its recipient in its provenance. Like the deduplication
 this index are written with each checkpoint, and the rest is found by a replay of the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Encodes the fields of state records: variable-length integers, strings and bitmaps."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """How a module declares its kinds of state records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 

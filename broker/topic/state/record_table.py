@@ -4,8 +4,6 @@ An unknown version or kind is an error and is never skipped, because skipping a 
 a redelivery or a duplicate.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 from typing import get_args

@@ -4,8 +4,6 @@ This state survives a move of the topic to another broker. Nothing is stored for
 failed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 

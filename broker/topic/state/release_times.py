@@ -1,7 +1,5 @@
 """When transactions stopped hiding messages, which is when their time to live begins (X9)."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator
 from operator import attrgetter

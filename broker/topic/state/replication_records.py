@@ -1,7 +1,5 @@
 """The state records of replication."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from enum import IntEnum, unique

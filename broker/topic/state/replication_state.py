@@ -5,8 +5,6 @@ arrived. This information is derived from the entries of the log and the schedul
 with each checkpoint. Recovery replays the entries stored after the last checkpoint.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """The part of a topic's state for delayed messages: delivery progress and deduplication."""
 
-from __future__ import annotations
-
 from broker.settings import BrokerLimits
 from broker.topic.state.deduplication import Deduplication
 from broker.topic.state.state_records import (

@@ -6,8 +6,6 @@ cursors, the redelivery counts and the deduplication state. This module has the 
 subscriptions, producers and checkpoints. `record_table` knows all kinds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from enum import IntEnum, unique

@@ -5,8 +5,6 @@ subscription of its own. Its name is the group name and the member name, joined 
 character. Clients may not use control characters, so these names cannot clash with others.
 """
 
-from __future__ import annotations
-
 from magnetar.errors import InvalidArgument
 
 MAX_NAME_BYTES = 1_024

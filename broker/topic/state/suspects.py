@@ -7,8 +7,6 @@ starts to process. If that consumer is lost too, the count increases only for th
 A message stays a suspect until it is acknowledged, even if the topic moves to another broker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from broker.topic.state.cursor import Cursor

@@ -1,7 +1,5 @@
 """The state records of the transactions that use a topic."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum, unique

@@ -5,8 +5,6 @@ the deduplication state, the ordinals of open transactions are written with each
 those after it are found by a replay of the log.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence

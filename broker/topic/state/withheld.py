@@ -1,7 +1,5 @@
 """The acknowledgements that peers must not get yet, by subscription and target topic (G18)."""
 
-from __future__ import annotations
-
 from broker.topic.state.replication_records import AcknowledgementsWithheld
 from broker.topic.state.transaction_state import Ranges
 

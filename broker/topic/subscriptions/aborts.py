@@ -3,8 +3,6 @@
 `broker.topic.state.aborted_inputs` has the rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Final

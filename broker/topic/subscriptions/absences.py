@@ -9,8 +9,6 @@ A consumer whose credentials expired gets a grace period even if it has no messa
 remain the exclusive or active consumer while it renews them.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from broker.api.requests import OpenConsumer

@@ -5,8 +5,6 @@ confirmed once `ProgressWriter` has stored it. Only while nothing can be sent ag
 consumer follows the log, one that nobody awaits may first be collected (M26).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Adds a consumer to a subscription, after checking that it may join."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from broker.api.hash_ranges import InvalidHashRanges, ranges_text

@@ -11,8 +11,6 @@ include it (see `filter_rollout`). `group_members` has the other exception to th
 Consumers may differ in what the policy `dead_letter_policies` overrides.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 

@@ -8,8 +8,6 @@ Each operation returns the number of discarded messages once the change is durab
 NotOwner if the topic closes first.
 """
 
-from __future__ import annotations
-
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.cursor import CHUNK_BITS, CHUNK_ORDINALS, Cursor
 from broker.topic.state.passed import Cause

@@ -5,8 +5,6 @@ nothing is delivered, expired messages would stay forever. This module therefore
 unacknowledged messages periodically, with a limited number of reads per scan.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 

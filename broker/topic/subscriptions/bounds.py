@@ -4,8 +4,6 @@ Reaching a limit is logged. The consumers are also asked to flush their batched 
 which may bring the subscription back under the limit.
 """
 
-from __future__ import annotations
-
 import logging
 
 from broker.api.requests import ConsumerEvent

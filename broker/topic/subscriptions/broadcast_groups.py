@@ -1,7 +1,5 @@
 """Broadcast groups, in which every member gets every message through its own subscription."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any

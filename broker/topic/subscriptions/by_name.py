@@ -1,7 +1,5 @@
 """The subscriptions of a topic by name, with an index of their broadcast groups."""
 
-from __future__ import annotations
-
 from broker.topic.state.subscription_name import group_of, member_of
 
 

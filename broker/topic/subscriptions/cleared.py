@@ -3,8 +3,6 @@
 docs/adr/delayed_messages.md gives the reasons.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final

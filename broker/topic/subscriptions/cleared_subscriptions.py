@@ -1,7 +1,5 @@
 """Acknowledges cleared delayed messages for their subscriptions when they enter the log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 

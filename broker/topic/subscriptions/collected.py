@@ -1,7 +1,5 @@
 """The acknowledgements that nobody awaits, and that are not applied yet (M26)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

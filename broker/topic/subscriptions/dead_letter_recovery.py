@@ -7,8 +7,6 @@ A replicated subscription waits for a consumer instead. Its failures may have ha
 cluster, whose consumers have another `max_deliveries` and still expect the messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from broker.settings import BrokerLimits

@@ -4,8 +4,6 @@ A subscription continues when it has acknowledged the earlier epochs in all part
 acknowledges nothing, so its client decides when to continue.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from broker.api.requests import EpochReached

@@ -5,8 +5,6 @@ new consumers cannot change the subscription's filter or options. The number of 
 in the state ledger, so that the topic's next owner also waits for these consumers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

@@ -5,8 +5,6 @@ one consumer's filter at a time, the widest, and the consumers with other filter
 only the subscription's filter matches is *kept*: it stays in the backlog without being delivered.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

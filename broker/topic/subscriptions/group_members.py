@@ -9,8 +9,6 @@ the filters of all partitions (`broker.service.gateway.group_puller`), and it ke
 filter until a later report lacks it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress

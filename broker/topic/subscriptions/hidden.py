@@ -3,8 +3,6 @@
 They are those of aborted transactions, and redriven messages that have another recipient.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

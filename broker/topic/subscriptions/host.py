@@ -1,7 +1,5 @@
 """What the helpers of `Subscription` need from it. They are its parts, and cannot import it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Protocol
 

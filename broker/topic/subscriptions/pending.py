@@ -4,8 +4,6 @@ A pending message stays with its consumer. If it comes back, for example because
 left, it waits for the outcome instead of being redelivered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from broker.api.requests import EntryKey, Repositioned

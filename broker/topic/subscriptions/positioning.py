@@ -1,7 +1,5 @@
 """Decides where the dispatch of a subscription continues: at its start, and after a seek."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -3,8 +3,6 @@
 One write of acknowledgements runs at a time. Those that arrive meanwhile share the next one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

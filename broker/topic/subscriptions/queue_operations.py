@@ -1,7 +1,5 @@
 """What a queue asks of its shared subscription, beyond what any consumer can do."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

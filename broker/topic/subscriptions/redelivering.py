@@ -1,7 +1,5 @@
 """Takes back the messages that a consumer has failed, or that an aborted transaction had used."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Chooses the start position of a subscription that is created for a consumer."""
 
-from __future__ import annotations
-
 from broker.api.requests import InitialPosition, Joining, OpenConsumer
 from broker.topic.log.topic_log import TopicLog
 from magnetar.errors import SubscriptionNotFound

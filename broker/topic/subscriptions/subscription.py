@@ -5,8 +5,6 @@ administration change both only through this class. Reading `cursor` or `view` f
 collected acknowledgements, so nobody outside sees that they have waited.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace

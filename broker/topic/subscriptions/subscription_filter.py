@@ -5,8 +5,6 @@ It must therefore include the filters of all consumers (see `agreement`), except
 `group_members`. Rejected messages stay acknowledged if the filter changes later.
 """
 
-from __future__ import annotations
-
 from broker.selector import MessageFilter, parse_filter
 from broker.topic.state.state_records import FilterSet, StateRecord
 from broker.topic.subscriptions.host import HelperHost

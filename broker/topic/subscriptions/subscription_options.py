@@ -1,7 +1,5 @@
 """A subscription's properties and its options for failed messages, stored with its cursor."""
 
-from __future__ import annotations
-
 from broker.api.requests import HoldFailedKeys, SubscriptionKind
 from broker.topic.state.state_records import OptionsSet, PropertiesSet, StateRecord
 from broker.topic.state.subscription_name import group_of

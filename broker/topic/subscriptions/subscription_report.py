@@ -1,7 +1,5 @@
 """Builds a subscription's statistics, including why delivery is blocked."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from broker.api.hash_ranges import ranges_text

@@ -1,7 +1,5 @@
 """The timers of a broker for the acknowledgements that nobody awaits."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from itertools import cycle

@@ -1,7 +1,5 @@
 """Revoked tokens, refused clients, and what each user may do."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from magnetar.admin.access_values import AccessExplanation, AccessQuestion

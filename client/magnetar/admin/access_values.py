@@ -1,7 +1,5 @@
 """Questions about access, and their answers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final

@@ -1,7 +1,5 @@
 """ACLs, the filters that select them, and RabbitMQ's permissions."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from magnetar.admin.optional_names import LEFT_OUT

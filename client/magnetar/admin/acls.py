@@ -1,7 +1,5 @@
 """The ACLs of namespaces."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import fields
 

@@ -1,7 +1,5 @@
 """The entry point of the administration API."""
 
-from __future__ import annotations
-
 from magnetar.admin.access import Access
 from magnetar.admin.acls import Acls
 from magnetar.admin.backups import Backups

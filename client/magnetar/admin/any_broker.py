@@ -1,7 +1,5 @@
 """The client's transport for administration calls, which any broker can serve."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from google.protobuf.message import Message

@@ -1,7 +1,5 @@
 """Lists a topic's subscriptions, queue, Kafka groups and MQTT sessions as rows of one table."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from magnetar.admin.topic_values import Lag, SubscriptionStats, TopicStats

@@ -1,7 +1,5 @@
 """The list of subscriptions by backlog, and the analysis and the previews of one backlog."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from magnetar.admin.pages import PageInfo

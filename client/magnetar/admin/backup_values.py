@@ -1,7 +1,5 @@
 """The result types of the calls about backups."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

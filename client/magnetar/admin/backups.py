@@ -1,7 +1,5 @@
 """Backups of the whole cluster."""
 
-from __future__ import annotations
-
 from magnetar.admin.backup_values import BackupList, BackupRun, BackupStatus, TopicRestore
 from magnetar.admin.codec import read
 from magnetar.admin.optional_names import optional_name

@@ -1,7 +1,5 @@
 """The words before a count that is not exact."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The brokers, bookies and events of the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 
 from magnetar.admin.codec import page_message, read

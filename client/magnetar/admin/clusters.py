@@ -1,7 +1,5 @@
 """This cluster and its peers."""
 
-from __future__ import annotations
-
 from typing import TypedDict, Unpack
 
 from magnetar.admin.codec import read

@@ -4,8 +4,6 @@ Each type has the same field names as its message, so the conversion copies fiel
 checks that the names match.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import fields

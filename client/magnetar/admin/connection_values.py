@@ -1,7 +1,5 @@
 """The results of `client.admin.connections`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The connections of clients, in all protocols."""
 
-from __future__ import annotations
-
 from magnetar.admin.codec import page_message, read
 from magnetar.admin.connection_values import ClosedConnections, ConnectionInfo, ConnectionList
 from magnetar.admin.optional_names import optional_name

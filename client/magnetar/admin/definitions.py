@@ -1,7 +1,5 @@
 """Reads the entries and users of RabbitMQ's definitions, for brokers and for the command line."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from base64 import b64decode

@@ -3,8 +3,6 @@
 Programs get the finding unchanged, because they rely on its command to fix the problem.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Client ids, MQTT topics and filters are chosen by clients. Escape them before you print them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """MQTT sessions and retained messages."""
 
-from __future__ import annotations
-
 from magnetar.admin.codec import page_message, read
 from magnetar.admin.device_values import Device, DeviceList, RetainedMessage, RetainedPage
 from magnetar.admin.pages import DEFAULT_LIMIT, PageRequest

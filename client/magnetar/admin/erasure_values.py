@@ -1,7 +1,5 @@
 """The results of erasing deleted data."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -1,7 +1,5 @@
 """The events in a cluster's history."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from magnetar.admin.pages import PageInfo

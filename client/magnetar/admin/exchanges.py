@@ -1,7 +1,5 @@
 """Exchanges and their bindings."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Kafka's consumer groups and share groups."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from magnetar.admin.codec import fill, read

@@ -3,8 +3,6 @@
 The field names must match those in `admin.proto`, because the `codec` module copies fields by name.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from magnetar.admin.topic_values import StoredMessage

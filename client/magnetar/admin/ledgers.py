@@ -1,7 +1,5 @@
 """Ledgers that bookies have and the metadata lacks: deleted ones, and unclaimed ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from magnetar.admin.codec import read

@@ -1,7 +1,5 @@
 """Looks up, searches and traces the messages of a topic."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 
 from magnetar.admin.codec import id_message, id_of, read

@@ -3,8 +3,6 @@
 The SDK reads whether it may retry a call, and brokers how long its lists may be.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 Brokers take an empty field of a request for "all", so an empty name must not reach them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from magnetar.errors import InvalidArgument

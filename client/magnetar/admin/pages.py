@@ -1,7 +1,5 @@
 """Selects one page of a list that spans all brokers, and describes the page that was returned."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final

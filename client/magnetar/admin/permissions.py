@@ -1,7 +1,5 @@
 """The permissions of roles on tenants, namespaces and topics."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from magnetar.admin.acl_values import PatternPermission

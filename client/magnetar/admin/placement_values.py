@@ -1,7 +1,5 @@
 """Which bookies store the ledgers of a topic."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Parses and formats policy values such as `7d`, and parses changes of the form `NAME=VALUE`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from magnetar.errors import InvalidArgument

@@ -1,7 +1,5 @@
 """Queues, which exchanges route messages to."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

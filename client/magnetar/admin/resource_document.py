@@ -1,7 +1,5 @@
 """The document of `magnetar export` and `apply`, and the plans that brokers make from it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from difflib import get_close_matches

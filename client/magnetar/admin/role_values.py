@@ -1,7 +1,5 @@
 """Users and other roles, with their permissions."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from magnetar.admin.acl_values import Acl, PatternPermission

@@ -1,7 +1,5 @@
 """Delayed messages."""
 
-from __future__ import annotations
-
 from magnetar.admin.codec import id_message, read
 from magnetar.admin.schedule_values import ScheduledMessage, ScheduleOutcome, SchedulePage
 from magnetar.admin.topics import MAX_INT64, count, full

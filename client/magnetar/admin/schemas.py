@@ -1,7 +1,5 @@
 """The schema registry."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from magnetar.admin.codec import page_message, read

@@ -1,7 +1,5 @@
 """The blocking version of the administration API, which is `client.admin` in `magnetar.sync`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import update_wrapper
 from typing import Any, Concatenate

@@ -1,7 +1,5 @@
 """Tenants, namespaces and policies."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Creates, inspects and deletes topics."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from magnetar.admin.codec import id_message, id_of, read

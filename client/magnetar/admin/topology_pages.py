@@ -1,7 +1,5 @@
 """Reads the lists of a namespace's exchanges, queues and bindings."""
 
-from __future__ import annotations
-
 from magnetar.admin.codec import read
 from magnetar.admin.transport import Transport, invoke
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT

@@ -1,7 +1,5 @@
 """The result types of `admin.transactions`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from magnetar.admin.pages import PageInfo

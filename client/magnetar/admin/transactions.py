@@ -1,7 +1,5 @@
 """The open transactions of all protocols."""
 
-from __future__ import annotations
-
 from magnetar.admin.codec import page_message, read
 from magnetar.admin.pages import PageRequest
 from magnetar.admin.transaction_values import TransactionList

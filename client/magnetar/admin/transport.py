@@ -1,7 +1,5 @@
 """The interface that carries an administration call to a broker: one request, one reply."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from google.protobuf.message import DecodeError, Message

@@ -1,7 +1,5 @@
 """The users that are stored in the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from google.protobuf.message import Message

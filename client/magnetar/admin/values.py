@@ -3,8 +3,6 @@
 The field names must match those in `admin.proto`, because the `codec` module copies fields by name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

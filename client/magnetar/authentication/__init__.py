@@ -10,8 +10,6 @@ streams are open. Credentials never appear in a `repr` or an error message.
 - `parameters`: parses the parameter strings of Pulsar's clients.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """Authentication with a user name and a password, as in HTTP Basic (RFC 7617)."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 from magnetar.authentication.parameters import fields_of

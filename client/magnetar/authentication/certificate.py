@@ -1,7 +1,5 @@
 """Authentication with a TLS client certificate."""
 
-from __future__ import annotations
-
 import os
 
 

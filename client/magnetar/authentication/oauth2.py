@@ -1,7 +1,5 @@
 """Fetches access tokens with the OAuth 2.0 client credentials grant (RFC 6749, section 4.4)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """Parses authentication parameters in the formats of Pulsar's clients."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Authentication with a bearer token."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable

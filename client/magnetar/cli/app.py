@@ -1,7 +1,5 @@
 """The command tree, the global options, and error reporting."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

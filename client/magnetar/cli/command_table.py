@@ -3,8 +3,6 @@
 Other commands thus start faster, and a worker can import its own module called `server`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, MutableMapping
 from importlib import import_module
 from typing import Any, Final

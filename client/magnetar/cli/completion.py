@@ -3,8 +3,6 @@
 Completion never prints an error. After a failure it just offers fewer names.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Creates the client for a command, and adds hints to errors about misspelt topic names."""
 
-from __future__ import annotations
-
 import re
 import sys
 import time

@@ -1,7 +1,5 @@
 """`magnetar context`, which saves a cluster's URL and credentials under a name."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

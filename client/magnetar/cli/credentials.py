@@ -1,7 +1,5 @@
 """The global authentication options. Their values are passed to clients in the environment."""
 
-from __future__ import annotations
-
 import os
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The option `-o table|json|yaml`, and `--json`, which is short for `-o json`."""
 
-from __future__ import annotations
-
 import inspect
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Lays out `--help`. It shows a variable only if its name does not follow from its option."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Final
 

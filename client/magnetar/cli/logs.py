@@ -1,7 +1,5 @@
 """Configures the log of a server or a worker, which goes to stderr as text or JSON."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

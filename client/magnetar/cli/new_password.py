@@ -1,7 +1,5 @@
 """Reads the password that a command is to set."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 

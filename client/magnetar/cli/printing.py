@@ -1,7 +1,5 @@
 """Prints the results of commands as aligned text, JSON or YAML."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime

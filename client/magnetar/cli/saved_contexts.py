@@ -4,8 +4,6 @@ A context is a named set of the environment variables that clients read: the URL
 and the trusted certificates.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

@@ -6,8 +6,6 @@ that needs such a command puts that folder on its import path. In a source check
 are in the repository's root.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

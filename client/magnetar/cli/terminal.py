@@ -1,7 +1,5 @@
 """Escapes control characters on stdout and stderr, so that messages cannot control a terminal."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -1,7 +1,5 @@
 """Adds to a usage error what the user probably meant."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Writes YAML in which readers of both YAML 1.1 and YAML 1.2 take each text for a text."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -9,8 +9,6 @@ gRPC's own fork handlers are not used. They are designed for its blocking API, a
 child that uses the asynchronous API.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

@@ -1,7 +1,5 @@
 """Sends the requests of concurrent callers in one call, and gives each caller its own result."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Sequence

@@ -1,7 +1,5 @@
 """Tells whether the current task is being cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 
 

@@ -1,7 +1,5 @@
 """Base class of everything that `async with` closes."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from functools import wraps

@@ -1,7 +1,5 @@
 """A coroutine wrapper that reports a forgotten `await` on `create_producer` and similar calls."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Generator
 from functools import wraps
 from types import TracebackType

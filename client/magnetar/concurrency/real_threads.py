@@ -5,8 +5,6 @@ for gRPC would block all other greenlets. The SDK therefore starts its threads w
 unpatched functions. A greenlet that calls the SDK yields to other greenlets while it waits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

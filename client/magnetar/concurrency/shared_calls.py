@@ -1,7 +1,5 @@
 """Lets concurrent callers share one call, such as a request whose response they all need."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 

@@ -1,7 +1,5 @@
 """Lets work continue when its caller is cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 

@@ -1,7 +1,5 @@
 """Limits concurrent work, without letting work that hangs block all other work."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Runs coroutines concurrently, and waits for all of them to end before returning."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from itertools import chain, islice

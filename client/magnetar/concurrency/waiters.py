@@ -1,7 +1,5 @@
 """A set of tasks that wait for a change."""
 
-from __future__ import annotations
-
 import asyncio
 
 

@@ -1,7 +1,5 @@
 """Reads the chunks into which Pulsar's producers split a large message."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -1,7 +1,5 @@
 """Compression of payload sections. The libraries are optional and imported on first use."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 from typing import Any

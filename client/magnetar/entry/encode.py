@@ -1,7 +1,5 @@
 """Encodes a batch. For speed, it packs whole columns instead of single messages."""
 
-from __future__ import annotations
-
 import struct
 from array import array
 from collections.abc import Callable, Mapping, Sequence

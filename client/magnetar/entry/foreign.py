@@ -1,7 +1,5 @@
 """Converts the batches of other protocols to columns."""
 
-from __future__ import annotations
-
 import struct
 
 from magnetar.entry import kafka

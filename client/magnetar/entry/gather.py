@@ -1,7 +1,5 @@
 """Builds one batch from messages of several entries, keeping their payloads and checksums."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from magnetar.entry.encode import Columns, encode_batch

@@ -1,7 +1,5 @@
 """Parses the header of a batch and validates the batch, as a broker does before storing it."""
 
-from __future__ import annotations
-
 import struct
 from array import array
 from dataclasses import dataclass

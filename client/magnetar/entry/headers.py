@@ -1,7 +1,5 @@
 """Ordered binary headers, and keys that are bytes. Text readers get a lossy view of both."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Iterable
 from typing import Final

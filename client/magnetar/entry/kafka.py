@@ -5,8 +5,6 @@ has zigzag varints: its size, one unused byte, its timestamp and offset relative
 the sizes of its key, value and headers. A size of -1 means null.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from functools import cache

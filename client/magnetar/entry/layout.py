@@ -26,8 +26,6 @@ A foreign batch has no columns. Its payload section is one byte for its `WirePro
 batch as that protocol's producer sent it.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 from array import array

@@ -8,8 +8,6 @@ u64 ledger, i64 entry, u8 length and cluster name     if flag 2 is set (the orig
 i64 due time in ms, i64 number in the schedule        if flag 4 is set (the schedule mark)
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 from typing import NamedTuple

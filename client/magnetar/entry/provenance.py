@@ -12,8 +12,6 @@ other copy, and the place field is then empty.
 Unknown kinds are read like `M`, so that older readers accept kinds that are added later.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from magnetar.errors import InvalidFrame

@@ -6,8 +6,6 @@ If the metadata has `messages`, the decompressed payload has, for each message, 
 `MessageMetadata` and its value. An encrypted batch or a chunk is read as one opaque message.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Sequence
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Replaces the delivery times of an encoded batch."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Sequence
 

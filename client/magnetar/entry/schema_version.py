@@ -1,7 +1,5 @@
 """Reads and replaces the schema version of an encoded batch, which all its messages share."""
 
-from __future__ import annotations
-
 from magnetar.entry.encode import Columns, encode_batch
 from magnetar.entry.foreign import foreign_part
 from magnetar.entry.header import Buffer, parse_header

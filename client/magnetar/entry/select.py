@@ -1,7 +1,5 @@
 """Builds a batch from some messages of another batch, keeping their payloads and checksums."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import compress, count
 from typing import Final

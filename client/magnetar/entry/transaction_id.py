@@ -1,7 +1,5 @@
 """Reads and replaces the id of the transaction that a batch is part of."""
 
-from __future__ import annotations
-
 from crc32c import crc32c
 
 from magnetar.entry.header import Buffer, EntryHeader, parse_header

@@ -1,7 +1,5 @@
 """Reads the messages of a batch lazily, decoding each column only when it is first needed."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Sequence, Set
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Keeps a listener of a shared subscription from holding messages that others could handle."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

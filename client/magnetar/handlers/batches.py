@@ -1,7 +1,5 @@
 """A listener whose handler takes a list of messages."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A histogram of the durations of handler calls. This module does no I/O."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Turns the end of a failed handler call into a line of the log and a request to the broker."""
 
-from __future__ import annotations
-
 import logging
 from typing import NamedTuple
 

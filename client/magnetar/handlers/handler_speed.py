@@ -1,7 +1,5 @@
 """Measures how many messages a listener will handle soon. This module does no I/O."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from magnetar.receiving.consumer_options import SHARED_QUEUE_SIZE

@@ -1,7 +1,5 @@
 """The client's methods for message handlers, requests and replies."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Receives the replies to a client's requests from a reply topic."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """Lets a handler process several messages at a time, but only one message per key."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Runs one handler on a subscription, and acknowledges or negatively acknowledges each message."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

@@ -1,7 +1,5 @@
 """Starts, runs and stops all handlers of a client together."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

@@ -1,7 +1,5 @@
 """Request and reply over ordinary topics."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Mapping

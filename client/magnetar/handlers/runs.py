@@ -5,8 +5,6 @@ messages for `RUN_S`. It takes each only when it calls the handler. Until then t
 consumer's queue, where another run can take it and from where it can go back to the broker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Turns SIGTERM into a graceful stop while `Client.run` runs."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

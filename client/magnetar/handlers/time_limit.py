@@ -1,7 +1,5 @@
 """Cancels and reports the handler calls that take too long."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -1,7 +1,5 @@
 """The exceptions by which a handler says what is to happen to a message that it cannot process."""
 
-from __future__ import annotations
-
 from magnetar.redelivery_backoff import Delay, delay_ms_of
 
 

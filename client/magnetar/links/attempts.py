@@ -1,7 +1,5 @@
 """Retries an operation until it succeeds or its deadline passes."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from random import Random

@@ -5,8 +5,6 @@ above the limit could wait forever. The pool therefore opens another connection 
 connections are full.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

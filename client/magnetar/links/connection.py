@@ -3,8 +3,6 @@
 Streams carry raw frames, which callers encode and decode.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

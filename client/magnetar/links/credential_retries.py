@@ -1,7 +1,5 @@
 """Decides whether an operation is repeated with other credentials, and for how long."""
 
-from __future__ import annotations
-
 import logging
 import re
 from typing import Final, Protocol, runtime_checkable

@@ -1,7 +1,5 @@
 """Puts gRPC's connection errors into plain words."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -5,8 +5,6 @@ The frames keep proxies and load balancers from closing the call as idle. Missin
 reveal a hung broker, which may still respond to transport-level pings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Final, NoReturn
 

@@ -1,7 +1,5 @@
 """The base class of producers and consumers. It reconnects whenever the stream is lost."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine

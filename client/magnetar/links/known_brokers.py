@@ -4,8 +4,6 @@ A remembered broker is chosen only after it has responded to a probe. Probes run
 so addresses that this client cannot reach do not use up the timeouts of its requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -3,8 +3,6 @@
 That call times out only if the broker is silent. A slow broker sends empty frames meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress

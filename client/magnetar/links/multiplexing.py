@@ -6,8 +6,6 @@ new streams therefore use a new call. A call ends with its last stream, unless `
 Relayed streams and Replicate streams have separate calls, which are told apart by a `Lane`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """The interface through which a client inside a broker calls that broker without gRPC."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Single requests to the owner of a topic."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Topic owners that this client can reach only through another broker."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cachetools import TTLCache

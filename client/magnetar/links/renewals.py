@@ -1,7 +1,5 @@
 """Renews the credentials of open streams, so that they outlive a token or certificate."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

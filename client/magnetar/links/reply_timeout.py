@@ -1,7 +1,5 @@
 """The timeout for a reply, which on a slow link waits behind the messages that were sent before."""
 
-from __future__ import annotations
-
 import asyncio
 from types import TracebackType
 

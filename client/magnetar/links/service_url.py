@@ -3,8 +3,6 @@
 The scheme `magnetar+tls://` enables TLS. Semicolons separate the brokers of different sites.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import dataclass

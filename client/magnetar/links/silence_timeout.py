@@ -1,7 +1,5 @@
 """The timeout of an attempt, which keeps waiting for a broker that is slow but responds."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from types import TracebackType

@@ -1,7 +1,5 @@
 """What a client knows about the brokers of one site. It does no I/O."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

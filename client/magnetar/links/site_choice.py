@@ -1,7 +1,5 @@
 """Chooses which cluster (site) in the service URL serves a namespace. It does no I/O."""
 
-from __future__ import annotations
-
 import math
 
 

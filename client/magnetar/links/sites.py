@@ -8,8 +8,6 @@ Clusters are compared by cluster id, so the count also rises if a host name now 
 cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -3,8 +3,6 @@
 gRPC's errors are translated here, so that no other module of the SDK needs to know them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import Callable

@@ -5,8 +5,6 @@ pattern. Each response is a full list of the matching topics, so no change is mi
 is lost and reopened.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

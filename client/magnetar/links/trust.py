@@ -1,7 +1,5 @@
 """The certificate authorities that a client trusts, and the certificate that it presents."""
 
-from __future__ import annotations
-
 import os
 import pkgutil
 import re

@@ -7,8 +7,6 @@ Topics with messages take turns, and each turn delivers only a few messages. A m
 topic therefore does not wait for the whole backlog of a busy topic.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A consumer of several topics, of a pattern's topics, or of a topic's partitions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A reader of all partitions of a topic."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from functools import partial

@@ -1,7 +1,5 @@
 """Keeps a pattern consumer from receiving the dead letters of its own subscription."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ size is reached, the consumer pauses prefetching and returns the excess messages
 there is room again, it first resumes the topics that recently had messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from itertools import islice

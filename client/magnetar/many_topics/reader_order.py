@@ -4,8 +4,6 @@ Each partition's broker stops at the start of a layout epoch. The reader lets it
 application has taken the earlier messages of all partitions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

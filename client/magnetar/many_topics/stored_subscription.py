@@ -1,7 +1,5 @@
 """Requests that apply to a subscription in all its topics or partitions at once."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The table view, which keeps the latest value of each key of a topic in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView

@@ -1,7 +1,5 @@
 """The topics of a subscription: one, several, or all that match a pattern."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace

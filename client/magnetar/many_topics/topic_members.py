@@ -1,7 +1,5 @@
 """Connects one consumer or reader to all its topics, as they are created and deleted."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import logging

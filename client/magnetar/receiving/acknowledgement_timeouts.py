@@ -5,8 +5,6 @@ each slot is checked once, when it is due. An acknowledgement, positive or negat
 message's bit in a bitmap, so nothing has to be removed from a slot.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from magnetar.message import ReceivedEntry

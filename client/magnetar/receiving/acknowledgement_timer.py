@@ -1,7 +1,5 @@
 """The timer that reports messages whose acknowledgement timeout has expired."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 

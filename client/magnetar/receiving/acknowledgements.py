@@ -5,8 +5,6 @@ the connection is lost, the group in flight is resent on the next connection, so
 learns its outcome eventually.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator

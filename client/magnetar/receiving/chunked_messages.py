@@ -4,8 +4,6 @@ A joined message has the id of its last chunk. Whatever the application does wit
 done with the other chunks. The chunks of a message that never ends are not acknowledged.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Final
 

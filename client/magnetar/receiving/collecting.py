@@ -1,7 +1,5 @@
 """Delays acknowledgements that are not awaited, so that they are sent together."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from math import inf

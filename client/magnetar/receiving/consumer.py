@@ -1,7 +1,5 @@
 """The consumer of one topic or partition."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable

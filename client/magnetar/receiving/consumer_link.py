@@ -1,7 +1,5 @@
 """The base class of consumers and readers, which manages the stream, permits and requests."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from abc import abstractmethod

@@ -1,7 +1,5 @@
 """The validated options of a consumer."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The interface of all consumers, of one topic or of many."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime

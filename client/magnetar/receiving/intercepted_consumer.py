@@ -1,7 +1,5 @@
 """A consumer that passes each message to interceptors."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from magnetar.batch_receive_policy import BatchReceivePolicy

@@ -1,7 +1,5 @@
 """A receive queue that indexes its messages by key."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Queues negative acknowledgements. They are sent at once, and the broker applies their delays."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Mapping
 from itertools import islice

@@ -6,8 +6,6 @@ the deque, and dequeues the messages that were taken. A message that was only of
 counts as prefetched, and a seek, a lost connection or a close treats it like any other.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress

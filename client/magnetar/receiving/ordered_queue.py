@@ -5,8 +5,6 @@ sends them again in order, and this queue postpones them until the redelivery de
 broker therefore has nothing to hold back, and the next consumer too starts with the failed message.
 """
 
-from __future__ import annotations
-
 from asyncio import TimerHandle
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Reads an entry (a batch of messages) from which the broker's filter has removed some messages."""
 
-from __future__ import annotations
-
 from magnetar.entry import EntryView, indexes_of
 from magnetar.entry.header import Buffer
 from magnetar.errors import InvalidFrame

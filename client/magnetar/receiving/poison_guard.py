@@ -10,8 +10,6 @@ processed alone. The application must acknowledge or return all earlier messages
 the suspect. It must also acknowledge or return the suspect before it receives any later message.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Final, Protocol

@@ -3,8 +3,6 @@
 Plain Avro can start with a zero byte too, so a prefix counts only if the registry has its id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final

@@ -4,8 +4,6 @@ It keeps no stream open and prefetches nothing between calls. A pulled message c
 by any process, even after the pulling process has exited.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence

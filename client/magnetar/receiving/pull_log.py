@@ -4,8 +4,6 @@ The Receive RPC fetches messages. The Settle RPC acknowledges them, returns them
 leases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The reader, which reads a topic from a chosen position without a subscription."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
 from typing import Any

@@ -8,8 +8,6 @@ The queue guarantees three things:
   bitmaps (but not the bytes) of every entry with unacknowledged messages.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass

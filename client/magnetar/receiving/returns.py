@@ -4,8 +4,6 @@ If later messages must not overtake a returned one, the consumer returns them to
 them to the application. That applies to those that it has prefetched, and to those in transit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from magnetar.entry import EntryView

@@ -1,7 +1,5 @@
 """Converts positions in a topic between the SDK's types and those of the protocol."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from magnetar.enums import InitialPosition

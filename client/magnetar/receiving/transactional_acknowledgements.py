@@ -3,8 +3,6 @@
 They have a call of their own, which a broker without transactions cannot mistake for another.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable

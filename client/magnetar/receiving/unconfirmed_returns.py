@@ -6,8 +6,6 @@ the confirmation must go back too. That is another return, with a confirmation o
 the broker may have no reason to wait: the first message may have become a dead letter, for example.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 Place = tuple[int, int, int]

@@ -1,7 +1,5 @@
 """Fetches the schemas that wrote the received entries, so that `Message.value` need not wait."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress

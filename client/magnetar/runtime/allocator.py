@@ -1,7 +1,5 @@
 """Tunes the C library's memory allocator for a process that handles large frames."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The `Clock` interface, which lets the simulator replace real time."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Protocol

@@ -4,8 +4,6 @@ An append can fail with one of two errors. `DiskFull` means that the append was 
 `DiskFailure` is fatal. File names are relative to the disk's root folder.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Protocol

@@ -5,8 +5,6 @@ therefore uses `F_FULLFSYNC` there. That call flushes the drive's whole cache, i
 earlier `fsync` calls.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

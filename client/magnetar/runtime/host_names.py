@@ -4,8 +4,6 @@ With DNS rebinding, a web page points its own name at a server in the visitor's 
 browser lets it read the responses. Such a request has the page's name in its Host header.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from ipaddress import ip_address
 from urllib.parse import urlsplit

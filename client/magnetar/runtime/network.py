@@ -5,8 +5,6 @@ connection is reported once, through `on_closed`. On TCP, a frame is a big-endia
 followed by the body.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 By default, certificates are checked against the system's authorities, or those in SSL_CERT_FILE.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import ssl

@@ -1,7 +1,5 @@
 """Reads certificates and private keys. Invalid files raise InvalidArgument."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """Finds, reads and creates small files, such as settings, keys and credentials."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """One batch of a producer, from its first message to its receipt."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Publishes one message to an exchange."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

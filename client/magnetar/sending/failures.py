@@ -1,7 +1,5 @@
 """Counts a producer's failed messages until the application has seen their errors."""
 
-from __future__ import annotations
-
 from magnetar.errors import MagnetarError
 
 

@@ -1,7 +1,5 @@
 """Producers that pass each message to interceptors."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial

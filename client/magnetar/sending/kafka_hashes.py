@@ -1,7 +1,5 @@
 """Key hashes that match those of Kafka's clients. Invalid Unicode raises InvalidArgument."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from functools import lru_cache

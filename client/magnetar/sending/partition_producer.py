@@ -1,7 +1,5 @@
 """The producer of one partition, as a part of a `PartitionedProducer` that follows resizes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

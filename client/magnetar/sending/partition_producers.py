@@ -4,8 +4,6 @@ The change waits until every batch that was sent is either stored or refused. It
 other messages in one step, so no message of a key can overtake an earlier one (Z2).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterable, Sequence

@@ -1,7 +1,5 @@
 """The producer of a partitioned topic, which wraps one producer for each partition."""
 
-from __future__ import annotations
-
 import logging
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Tickets for messages that were sent to several partitions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from magnetar.sending.ticket import MessageRange, Ticket, Tickets

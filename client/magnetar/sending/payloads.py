@@ -1,7 +1,5 @@
 """Converts what an application sends to payloads."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, cast
 

@@ -1,7 +1,5 @@
 """Encodes values behind Confluent's prefix, with an id from the namespace's registry."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from magnetar.confluent_prefix import id_prefix, message_position

@@ -1,7 +1,5 @@
 """The producer of one topic. `send` only queues; a background task sends the queued messages."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """A cache of open producers, for sending to topics that are not known in advance."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping

@@ -10,8 +10,6 @@ passes every receipt to `receipt`, and calls `disconnected` when the connection 
 that complete batches return them with their `outcome` set.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections import deque

@@ -3,8 +3,6 @@
 All messages of a key are in one queue, so moving each queue in order keeps every key in order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final

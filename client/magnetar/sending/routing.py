@@ -5,8 +5,6 @@ stay the same. Messages without a key are routed round robin, but several consec
 each partition. Partitions thus fill evenly, and messages can still be batched.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

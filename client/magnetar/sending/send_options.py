@@ -1,7 +1,5 @@
 """Validates the options of a message, and converts them to the form that a batch stores."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from datetime import datetime, timedelta

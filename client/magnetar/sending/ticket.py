@@ -1,7 +1,5 @@
 """Tickets, the awaitable results of `send` and `send_many`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Generator, Iterator, Sequence
 

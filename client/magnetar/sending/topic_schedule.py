@@ -1,7 +1,5 @@
 """A producer's access to the delayed messages of its topic."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 

@@ -23,8 +23,6 @@ Modules:
 - `closable`: support for `with`.
 """
 
-from __future__ import annotations
-
 from magnetar.sync.client import Client
 from magnetar.sync.consumer import Consumer
 from magnetar.sync.loop_thread import THREAD

@@ -1,7 +1,5 @@
 """The base class of blocking objects that support `with`."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Self
 

@@ -3,8 +3,6 @@
 An exception in a handler never stops the SDK's event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

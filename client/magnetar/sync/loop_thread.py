@@ -1,7 +1,5 @@
 """The background event loop that all blocking clients share."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import logging

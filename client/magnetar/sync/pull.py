@@ -1,7 +1,5 @@
 """The blocking pull consumer."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from magnetar.message import Message

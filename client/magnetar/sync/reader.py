@@ -1,7 +1,5 @@
 """The blocking reader."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from typing import Any

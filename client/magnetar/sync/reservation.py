@@ -1,7 +1,5 @@
 """Reserves queue space, so that `send_async` can return before its message is queued."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The pending results of a blocking producer's messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from magnetar.errors import MagnetarError

@@ -1,7 +1,5 @@
 """The blocking transaction."""
 
-from __future__ import annotations
-
 from types import TracebackType
 from typing import Self
 

@@ -1,7 +1,5 @@
 """Builds a message without a broker."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import count
 from typing import TYPE_CHECKING, Any

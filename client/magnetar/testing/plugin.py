@@ -1,7 +1,5 @@
 """The pytest fixtures, which pytest finds through an entry point."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Runs `magnetar standalone` in a temporary folder."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Waits until a subscription has no backlog."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, Final, overload
 

@@ -1,7 +1,5 @@
 """The requests that begin, extend and end one transaction. Any broker of its site takes them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The state of a transaction in one partition or plain topic."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

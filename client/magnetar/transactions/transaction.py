@@ -4,8 +4,6 @@ Producers and consumers report their work to it, because a broker cannot know wh
 succeeded. Nothing but `commit` asks for a commit, so an abort is certain without a response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Coroutine, Iterator

@@ -1,7 +1,5 @@
 """The header with which a client names the cluster that a call is meant for."""
 
-from __future__ import annotations
-
 from typing import Final
 
 CLUSTER_ID_HEADER: Final = "magnetar-cluster-id"

@@ -1,7 +1,5 @@
 """Converts between exceptions and wire errors."""
 
-from __future__ import annotations
-
 from magnetar import errors
 from magnetar.wire import broker_pb2 as pb
 

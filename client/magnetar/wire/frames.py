@@ -6,8 +6,6 @@ decoders of batches and deliveries return None for a frame that contains anythin
 caller then uses the generated code.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

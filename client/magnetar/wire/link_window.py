@@ -7,8 +7,6 @@ The window is what was delivered in the last round trip of the empty path, plus 
 path has room, the window grows with every round trip. Once it is full, a frame waits `QUEUE_S`.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final

@@ -1,7 +1,5 @@
 """The listener name, with which a client selects one of a broker's addresses."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

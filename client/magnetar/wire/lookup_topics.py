@@ -1,7 +1,5 @@
 """The feature name and the limit of the LookupTopics call."""
 
-from __future__ import annotations
-
 from typing import Final
 
 MAX_LOOKUPS: Final = 128

@@ -7,8 +7,6 @@ does no I/O: the caller passes received frames to `deliver`, and a write functio
 In a paced call, payloads that exceed the call's window are held, and leave in parts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

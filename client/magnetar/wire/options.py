@@ -1,7 +1,5 @@
 """gRPC options of clients and servers, which must be compatible with each other."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from magnetar.errors import InvalidArgument

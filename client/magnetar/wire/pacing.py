@@ -5,8 +5,6 @@ wait behind that data until they time out. So a sender has only as much in fligh
 confirms in a round trip plus `QUEUE_S`, and holds the rest, which it sends in parts.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, deque
 from collections.abc import Iterator

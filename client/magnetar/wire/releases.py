@@ -1,7 +1,5 @@
 """The oldest release whose brokers, peers and SDKs work with this one."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -3,8 +3,6 @@
 Renewal lets a stream stay open after the token that opened it has expired.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 RENEW_CREDENTIALS: Final = "/magnetar.v1.Broker/RenewCredentials"

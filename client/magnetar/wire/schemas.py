@@ -1,7 +1,5 @@
 """Converts schemas to and from their protobuf messages."""
 
-from __future__ import annotations
-
 from magnetar.errors import InvalidArgument
 from magnetar.schema_info import SchemaInfo, SchemaVersion
 from magnetar.wire import broker_pb2 as pb

@@ -3,8 +3,6 @@
 The heartbeats of a thousand idle topics then take about as many bytes as those of one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final

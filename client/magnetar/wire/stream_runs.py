@@ -1,7 +1,5 @@
 """Encodes a set of stream ids as pairs of numbers: how many ids to skip, and how many to take."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from magnetar.errors import InvalidFrame

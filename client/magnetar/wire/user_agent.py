@@ -1,7 +1,5 @@
 """The header `user-agent`, in which the SDK names its version, process, host and app."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

@@ -1,7 +1,5 @@
 """`App`, which collects handlers and functions, and runs them as listeners of a client."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import re

@@ -1,7 +1,5 @@
 """Turns a declared handler into a listener of a client."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from contextlib import AsyncExitStack

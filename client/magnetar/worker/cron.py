@@ -5,8 +5,6 @@ sequence id holds its time and a checksum of the schedule. The broker therefore 
 twice, and the next producer learns from the last id where to continue. No timer is stored.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

@@ -1,7 +1,5 @@
 """The times at which a cron expression ticks in a time zone. This module does no I/O."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from datetime import datetime, timedelta
 from typing import Final

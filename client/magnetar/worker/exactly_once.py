@@ -5,8 +5,6 @@ without a redelivery. After a later failure the inputs are redelivered, and queu
 overtake them. The listener therefore discards all results, and subscribes again.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from typing import Any, Final

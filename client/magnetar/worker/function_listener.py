@@ -9,8 +9,6 @@ A result with a schedule key is the exception. Later calls of the same key may c
 its name, so they wait until it is stored.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from abc import ABC, abstractmethod

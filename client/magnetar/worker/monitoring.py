@@ -1,7 +1,5 @@
 """The health and metrics pages of a worker, which cover all its processes."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

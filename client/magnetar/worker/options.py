@@ -1,7 +1,5 @@
 """The options of a handler, and their checks at the place where it is declared."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence

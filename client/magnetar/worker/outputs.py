@@ -1,7 +1,5 @@
 """Publishes the results of a function."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Callable, Iterator, Mapping

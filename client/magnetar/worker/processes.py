@@ -1,7 +1,5 @@
 """Runs several worker processes, each a copy of the current command."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """What a worker process reports of itself, and how its supervisor asks for that."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Chooses the handlers of one run of an app, and their consumers' names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Derives a handler's schema and arguments from its annotations."""
 
-from __future__ import annotations
-
 import inspect
 from collections import abc
 from collections.abc import Callable

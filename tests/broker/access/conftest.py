@@ -1,7 +1,5 @@
 """Brokers of these tests check the tokens of `guarded.KEY`, and recheck open streams often."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

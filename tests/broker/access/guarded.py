@@ -1,7 +1,5 @@
 """A broker with access control, and its clients."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

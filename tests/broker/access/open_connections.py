@@ -1,7 +1,5 @@
 """The connections and streams that a broker has admitted."""
 
-from __future__ import annotations
-
 PASSWORD = "a long password"
 PORTS = {f"{name}_port": 0 for name in ("pulsar", "kafka", "amqp", "mqtt", "rocketmq")}
 

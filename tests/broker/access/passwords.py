@@ -1,7 +1,5 @@
 """Users with passwords, in a file or in the metadata."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from typer.testing import CliRunner

@@ -3,8 +3,6 @@
 Its module is fenced as `py`, because test_cookbook.py runs `python` blocks as whole programs.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

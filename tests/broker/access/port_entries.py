@@ -5,8 +5,6 @@ things of a `SampleTenant`, which creates each one that the request mentions. `$
 value that is known only then.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

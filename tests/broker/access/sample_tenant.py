@@ -1,7 +1,5 @@
 """A tenant with the things that a request names, and its administrator's client for each port."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager

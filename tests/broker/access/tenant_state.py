@@ -1,7 +1,5 @@
 """A snapshot of a tenant by aspect, and the operations that own each aspect."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from typing import Any, NamedTuple

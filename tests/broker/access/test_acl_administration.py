@@ -1,7 +1,5 @@
 """The SDK, the command line and REST manage the same ACLs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

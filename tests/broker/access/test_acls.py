@@ -1,7 +1,5 @@
 """ACLs are evaluated as in Kafka, stored within limits, and shared with peer clusters."""
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import replace

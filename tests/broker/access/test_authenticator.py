@@ -1,7 +1,5 @@
 """The cache and the limits around providers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

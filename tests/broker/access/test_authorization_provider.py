@@ -1,7 +1,5 @@
 """A custom provider decides about permissions before the grants."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """Brokers remember the tokens that they sign and verify, but only while those are valid."""
 
-from __future__ import annotations
-
 import time
 from types import SimpleNamespace
 from unittest.mock import Mock

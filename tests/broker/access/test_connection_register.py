@@ -1,7 +1,5 @@
 """The register divides a port's connections between tenants, and between hosts before the login."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The connections of all protocols are listed, closed and limited, through any broker."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

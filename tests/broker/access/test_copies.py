@@ -1,7 +1,5 @@
 """The permission to write copies of another cluster's messages."""
 
-from __future__ import annotations
-
 import grpc
 
 from broker.topic.replication.sdk_dialer import REPLICATE

@@ -1,7 +1,5 @@
 """Brokers that authorize their clients: over gRPC, HTTP, and between each other."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

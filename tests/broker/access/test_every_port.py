@@ -7,8 +7,6 @@ After an intended change of permissions or audit lines, run this file with `MAGN
 put the differences of `port_record.txt` into the changelog.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """A superuser exports users, and an import elsewhere gives them the same passwords and groups."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """A search, a trace and a diagnosis show a role only what it may see."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import ConsumerType, DeadLetterPolicy

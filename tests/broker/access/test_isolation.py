@@ -1,7 +1,5 @@
 """No message crosses between tenants, and later work is done with the permissions of its role."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """The LDAP provider against OpenLDAP."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from dataclasses import replace

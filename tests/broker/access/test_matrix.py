@@ -4,8 +4,6 @@ The requests are generated from the protocol and the table of routes. Who may ma
 down here a second time, so that a changed rule or a call that skips the check fails.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from itertools import chain, product
 from typing import Any

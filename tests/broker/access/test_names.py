@@ -1,7 +1,5 @@
 """Logins, sessions, queues and `doctor` recognize a user under each of its names."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from functools import partial

@@ -1,7 +1,5 @@
 """Revoking tokens, and finding clients without credentials."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

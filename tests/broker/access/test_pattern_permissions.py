@@ -1,7 +1,5 @@
 """RabbitMQ's permissions beside grants and ACLs, on other ports, and at a peer cluster."""
 
-from __future__ import annotations
-
 import aiohttp
 import pytest
 

@@ -1,7 +1,5 @@
 """Connections, roles and explanations through the SDK, the command line and REST."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -1,7 +1,5 @@
 """What a tenant's administrator meets at the limits that only superusers may change."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Each way to authenticate, from the SDK and over HTTP to a real broker."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import ssl

@@ -1,7 +1,5 @@
 """Open sessions are visited only when something can have changed."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A client replaces an OAuth token that a broker refuses."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from types import SimpleNamespace

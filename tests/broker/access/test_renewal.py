@@ -1,7 +1,5 @@
 """Streams outlive their credentials: by renewal, or by keeping their place over a reconnect."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -1,7 +1,5 @@
 """Faults that were reported about the users, ACLs, connections and quotas of other brokers."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from types import SimpleNamespace

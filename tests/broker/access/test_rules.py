@@ -1,7 +1,5 @@
 """Every call of a broker has an authorization rule, and the rules admit the right roles."""
 
-from __future__ import annotations
-
 import inspect
 from dataclasses import replace
 from typing import get_type_hints

@@ -1,7 +1,5 @@
 """What separates tenants: the rules for metrics, limits and peers."""
 
-from __future__ import annotations
-
 import shlex
 from contextlib import AsyncExitStack
 from itertools import permutations

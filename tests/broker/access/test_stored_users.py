@@ -1,7 +1,5 @@
 """Stored users log in on every port, and their tenant's administrators manage them."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

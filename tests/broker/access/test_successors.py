@@ -1,7 +1,5 @@
 """A topic or namespace inherits nothing from a deleted one of the same name."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.service.administration.assembly import administration_of

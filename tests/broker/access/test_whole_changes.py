@@ -1,7 +1,5 @@
 """A call that makes several changes makes none if one of them is refused."""
 
-from __future__ import annotations
-
 import aiohttp
 import pytest
 

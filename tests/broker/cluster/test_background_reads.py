@@ -1,7 +1,5 @@
 """Lists and scans read what has changed, and work in short turns."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

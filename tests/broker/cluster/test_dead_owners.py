@@ -3,8 +3,6 @@
 No session of the embedded store expires in these tests.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

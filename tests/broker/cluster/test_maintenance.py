@@ -1,7 +1,5 @@
 """A round of maintenance is spread over its interval. Time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import asynccontextmanager

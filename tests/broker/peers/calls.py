@@ -1,7 +1,5 @@
 """Records, delays or fails the admin calls between clusters."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from google.protobuf.message import Message

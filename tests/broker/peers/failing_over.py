@@ -1,7 +1,5 @@
 """Replicates a namespace, and fails it over."""
 
-from __future__ import annotations
-
 from tests.support.waiting import eventually
 
 NAMESPACE = "public/default"

@@ -1,7 +1,5 @@
 """Whole clusters of one broker in this process, registered with each other."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from itertools import permutations
 from unittest.mock import patch

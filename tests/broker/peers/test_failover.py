@@ -1,7 +1,5 @@
 """A namespace moves between sites while clients use it."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

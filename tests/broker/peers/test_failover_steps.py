@@ -1,7 +1,5 @@
 """The calls that a planned failover needs, and what follows when it is interrupted."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from functools import partial

@@ -1,7 +1,5 @@
 """The registration of peers, and the sharing of tenants, namespaces and policies."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from functools import partial

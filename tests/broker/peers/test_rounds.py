@@ -1,7 +1,5 @@
 """The cost of the rounds in which clusters share their settings, and what goes first."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

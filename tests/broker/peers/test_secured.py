@@ -1,7 +1,5 @@
 """Two sites with access control and mutual TLS, each with its own certificate authority."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import AsyncExitStack
 from itertools import permutations

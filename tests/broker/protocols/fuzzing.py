@@ -1,7 +1,5 @@
 """What the fuzz targets of the protocols share."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

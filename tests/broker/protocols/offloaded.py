@@ -1,7 +1,5 @@
 """A topic whose messages are in the object store."""
 
-from __future__ import annotations
-
 from tests.broker.offloading import moved_to_store
 
 BODIES = [b"%d" % number * 200 for number in range(6)]

@@ -1,7 +1,5 @@
 """RocketMQ's and Pulsar's consumers, dead letters and resizes while the object store is down."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.requests import SubscriptionKind

@@ -1,7 +1,5 @@
 """Clients of each protocol while the object store hangs or is down."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.amqp.methods import Method

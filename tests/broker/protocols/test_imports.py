@@ -1,7 +1,5 @@
 """A broker imports a protocol only when it needs it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """MQTT's sessions and RocketMQ's half messages after the metadata was restored from a backup."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.rocketmq import service_pb2 as pb

@@ -1,7 +1,5 @@
 """Generates pairs of Avro schemas, and finds out with fastavro whether one reads the other."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from datetime import date, time
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Generates pairs of JSON Schemas, and values that a real validator judges."""
 
-from __future__ import annotations
-
 import copy
 from random import Random
 

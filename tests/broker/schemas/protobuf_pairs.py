@@ -1,7 +1,5 @@
 """Generates pairs of .proto files, and finds out with protobuf whether one reads the other."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Which changes of an Avro schema the registry allows, compared with what fastavro reads."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 

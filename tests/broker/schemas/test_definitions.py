@@ -1,7 +1,5 @@
 """Validating, comparing and decoding, for each schema language."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Typed JSON becomes what the topic's own producers would send, or is refused."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from decimal import Decimal

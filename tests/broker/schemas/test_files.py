@@ -1,7 +1,5 @@
 """The files that people upload, and the differences between two versions."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

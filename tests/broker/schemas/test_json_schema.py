@@ -1,7 +1,5 @@
 """Comparing JSON Schemas: what converters write, each keyword, and generated pairs."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from itertools import islice
 from typing import Annotated, Literal

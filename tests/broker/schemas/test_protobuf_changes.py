@@ -1,7 +1,5 @@
 """Which changes of a .proto file the registry allows, compared with what protobuf reads."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

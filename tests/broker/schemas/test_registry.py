@@ -1,7 +1,5 @@
 """The registry at real brokers, through the SDK and REST."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Two versions of a schema, and a reader of messages that have them."""
 
-from __future__ import annotations
-
 from magnetar import InitialPosition
 from magnetar.schema import AvroSchema
 from tests.broker.schemas.samples import V0, V1

@@ -1,7 +1,5 @@
 """A stand-in for a message in tests of selectors."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from broker.selector.expression import FieldName

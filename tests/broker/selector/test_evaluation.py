@@ -1,7 +1,5 @@
 """Evaluation of expressions with three-valued logic."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The filter parser: valid filters, errors with their position, and arbitrary input."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """No rule of doctor highlights a destructive command, and all their commands are valid."""
 
-from __future__ import annotations
-
 import ast
 import re
 import shlex

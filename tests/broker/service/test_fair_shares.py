@@ -1,7 +1,5 @@
 """A tenant that fills one of a broker's shared budgets leaves room for another."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

@@ -1,7 +1,5 @@
 """Doctor tells slow consumers from stuck ones, from failing messages, and from none."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

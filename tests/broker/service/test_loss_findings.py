@@ -1,7 +1,5 @@
 """Doctor tells misspelled tags from other tags."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

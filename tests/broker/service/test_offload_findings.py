@@ -1,7 +1,5 @@
 """Doctor and the metrics name the object store when it is the cause."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

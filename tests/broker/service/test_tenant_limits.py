@@ -1,7 +1,5 @@
 """The limits of a whole tenant, on two brokers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """Doctor names an open transaction, and blames nobody who only waits for it."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.service.administration.topics.merging import sum_of_topics

@@ -1,7 +1,5 @@
 """A feature that the core has never heard of gets all the rules of a topic."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """The rates of a lag, and the time until its backlog is gone."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from types import SimpleNamespace
 

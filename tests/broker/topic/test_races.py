@@ -1,7 +1,5 @@
 """Races between opens, seeks, deletions, trims and failed loads."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

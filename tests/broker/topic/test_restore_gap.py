@@ -1,7 +1,5 @@
 """Everything that counts a topic's messages or walks over them passes the gap of a restore."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from random import Random
 

@@ -3,8 +3,6 @@
 Packets are dropped at the receiver, because the sender's TCP stack would notice a local drop.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """A TCP proxy in the runner, to which a firewall rule diverts a node's connections."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import AsyncIterator, Sequence

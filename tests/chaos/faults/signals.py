@@ -1,7 +1,5 @@
 """Nodes that are killed, paused and restarted."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

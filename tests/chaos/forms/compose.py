@@ -4,8 +4,6 @@ An override file turns off restarts, closes the network to the outside, and give
 small disk. The runner must be root on the engine's machine, to reach volumes and namespaces.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

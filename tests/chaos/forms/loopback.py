@@ -1,7 +1,5 @@
 """Processes on 127.0.0.1. This form needs no privileges, and only has signals and files."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.chaos.cluster import Feature

@@ -4,8 +4,6 @@ The runner first moves into network and mount namespaces of its own, without a r
 outside. So runs do not disturb each other or the host, and the kernel cleans up after them.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

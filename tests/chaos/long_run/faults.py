@@ -1,7 +1,5 @@
 """The faults of the long run. Each lasts until all clients have made progress in spite of it."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Callable, Sequence

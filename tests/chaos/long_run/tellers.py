@@ -1,7 +1,5 @@
 """Runs the chaos suite's transfers between accounts for a caller without an event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Clients of several protocols that write to one topic, and each read all of it."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Samples the resources that a cluster uses, and checks that they level off."""
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from contextlib import suppress

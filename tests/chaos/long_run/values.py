@@ -1,7 +1,5 @@
 """A compacted topic whose keys are overwritten and deleted all the time."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from random import Random
 

@@ -1,7 +1,5 @@
 """Throughput, latency and faults over one time axis, as SVG."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from html import escape
 from math import ceil, log10

@@ -1,7 +1,5 @@
 """The report as Markdown, and the same as one HTML file."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path

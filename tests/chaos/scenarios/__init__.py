@@ -3,8 +3,6 @@
 The first line of a scenario's docstring is its title in the report.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final

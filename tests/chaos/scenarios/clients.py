@@ -1,7 +1,5 @@
 """Faults that begin at a client."""
 
-from __future__ import annotations
-
 import signal
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Processes that die or stand still."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.chaos.faults.signals import killed, paused

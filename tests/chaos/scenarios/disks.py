@@ -1,7 +1,5 @@
 """Disks that are slow, full, damaged or gone."""
 
-from __future__ import annotations
-
 import asyncio
 import operator
 import os

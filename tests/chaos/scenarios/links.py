@@ -1,7 +1,5 @@
 """Partitions and bad links."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.chaos.cluster import SESSION_TIMEOUT_S

@@ -1,7 +1,5 @@
 """ZooKeeper fails, or brokers have a stale view of it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Administrative operations on a running cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -1,7 +1,5 @@
 """A whole site fails, or the link between two sites."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,7 +1,5 @@
 """The messages of the transfers between accounts, and their checkers. This module does no I/O."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterator, Sequence

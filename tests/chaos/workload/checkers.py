@@ -3,8 +3,6 @@
 The first line of a checker's docstring is its claim in the report.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass

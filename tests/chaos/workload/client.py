@@ -5,8 +5,6 @@
 At SIGTERM a producer waits for the outcome of all its messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Starts, watches and drains the client processes of one site."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Collection

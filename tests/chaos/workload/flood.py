@@ -1,7 +1,5 @@
 """A load that is too heavy for a history. It has the SDK's send timeout, and checks itself."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

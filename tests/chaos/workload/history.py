@@ -3,8 +3,6 @@
 All clients of a site append to one JSON lines file.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import time

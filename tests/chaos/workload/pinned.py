@@ -1,7 +1,5 @@
 """A producer that is pinned to one broker, without the SDK's lookups and retries."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Checks of replication. All sites publish to the same topics, and each must get every message."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

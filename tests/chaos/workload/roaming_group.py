@@ -1,7 +1,5 @@
 """A Kafka consumer group that moves between two sites, while Kafka producers write to both."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable

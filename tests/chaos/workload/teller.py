@@ -7,8 +7,6 @@ publishes two new ones and a journal entry. So any part that is lost or repeated
 At SIGTERM the process finishes its transfers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

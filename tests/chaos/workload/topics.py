@@ -1,7 +1,5 @@
 """The topics of the workload. Each takes another path through the broker."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

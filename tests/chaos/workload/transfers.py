@@ -1,7 +1,5 @@
 """Starts, watches and checks the process that transfers money at one site."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The values of the admin API round-trip through their protobuf messages."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 from typing import Any

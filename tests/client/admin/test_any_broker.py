@@ -1,7 +1,5 @@
 """Administration calls while brokers are down."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """Dead letters are listed a page at a time."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

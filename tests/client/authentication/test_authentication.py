@@ -1,7 +1,5 @@
 """Credentials that clients send, and where they come from."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Requests to an identity provider: redirects, the size limit and proxies."""
 
-from __future__ import annotations
-
 import os
 import threading
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """Runs `magnetar admin` in the test's process."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs command lines in bash, and publishes messages for them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

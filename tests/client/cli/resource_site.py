@@ -1,7 +1,5 @@
 """Runs `magnetar export` and `magnetar apply` against a broker."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """A terminal, on which the user answers each question with the next of the given lines."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

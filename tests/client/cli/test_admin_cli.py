@@ -1,7 +1,5 @@
 """`magnetar admin` and the blocking `client.admin`, against a broker in the SDK's own loop."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

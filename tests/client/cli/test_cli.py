@@ -1,7 +1,5 @@
 """Settings files of the command line: keys are spelt like options, and none is ignored."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`magnetar export` and `magnetar apply` at real brokers."""
 
-from __future__ import annotations
-
 import codecs
 import json
 import os

@@ -1,7 +1,5 @@
 """Tab completion in real shells, against a standalone server with access control."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

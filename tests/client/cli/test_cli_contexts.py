@@ -1,7 +1,5 @@
 """`magnetar context`, and which URL and credentials commands then use."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

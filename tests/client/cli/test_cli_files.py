@@ -1,7 +1,5 @@
 """Files that people give to `magnetar produce` and `--config`."""
 
-from __future__ import annotations
-
 import pytest
 from typer.testing import CliRunner
 

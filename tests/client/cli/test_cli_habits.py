@@ -1,7 +1,5 @@
 """The command line with pipes, and with alternative spellings of its arguments."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`magnetar consume`, `read`, `pull` and `request`, against a broker in the SDK's own loop."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What commands say about their work, repeated `create`, keys in lines, and `perf`."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`magnetar search`, `magnetar trace` and `magnetar doctor` against a standalone server."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands that publish, consume and read ask only the site that serves their topic."""
 
-from __future__ import annotations
-
 import asyncio
 
 from typer.testing import CliRunner

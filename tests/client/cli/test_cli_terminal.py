@@ -1,7 +1,5 @@
 """The command line's output on a terminal, and output that cannot be written."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """The command line with partitioned topics, lists and patterns, against a real broker."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

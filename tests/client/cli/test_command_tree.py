@@ -1,7 +1,5 @@
 """The rules that hold for every command, including those that are added later."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import os

@@ -1,7 +1,5 @@
 """Commands that discard messages say how many."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

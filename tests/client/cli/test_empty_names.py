@@ -1,7 +1,5 @@
 """An empty name, which an unset variable gives, is an error instead of a wider target."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

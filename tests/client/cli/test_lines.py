@@ -1,7 +1,5 @@
 """Text files as Windows, spreadsheets and shells write them, as messages."""
 
-from __future__ import annotations
-
 import io
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Suggestions for misspelt topic names."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

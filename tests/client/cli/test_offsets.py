@@ -1,7 +1,5 @@
 """Offsets are shown and accepted where message ids are, and a seek says what it did."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """The commands of queues and exchanges say how many messages they discard."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The template for a received message gives the same JSON as its fields."""
 
-from __future__ import annotations
-
 import json
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The YAML of `magnetar export` and `apply`, without a broker."""
 
-from __future__ import annotations
-
 import pytest
 import yaml
 

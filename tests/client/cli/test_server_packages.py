@@ -1,7 +1,5 @@
 """Generic names such as `broker` refer to our packages only in server processes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Clients and the event loops that they are used in."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

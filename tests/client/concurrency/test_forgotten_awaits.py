@@ -1,7 +1,5 @@
 """The warnings and errors for a forgotten `await`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Shared calls, and the soft limit on concurrent work."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The helper with which tasks wait for a change."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

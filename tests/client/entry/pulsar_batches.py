@@ -1,7 +1,5 @@
 """Builds batches as Pulsar's producers do."""
 
-from __future__ import annotations
-
 import zlib
 
 import cramjam

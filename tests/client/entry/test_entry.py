@@ -1,7 +1,5 @@
 """The entry format: golden bytes for ever, and parsers that only ever raise InvalidFrame."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Batches of version 2: more columns, and the batches of other protocols."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from random import Random

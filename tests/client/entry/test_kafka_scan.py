@@ -1,7 +1,5 @@
 """The scan of Kafka's records, which checks equal layouts by columns, agrees with parsing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from unittest.mock import patch
 

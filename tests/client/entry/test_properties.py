@@ -1,7 +1,5 @@
 """Reading the properties of many messages at once."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

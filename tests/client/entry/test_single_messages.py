@@ -1,7 +1,5 @@
 """The shortcuts for single messages and foreign batches agree with the general codec."""
 
-from __future__ import annotations
-
 import pytest
 from crc32c import crc32c
 

@@ -1,7 +1,5 @@
 """Publishes messages, and records what handlers see of them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Each handler call has its own timeout, context and failure."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import sys

@@ -1,7 +1,5 @@
 """The order in which messages may be handled."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Handlers bound to topics, and the fate of their messages however a call ends."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

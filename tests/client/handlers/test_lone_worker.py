@@ -1,7 +1,5 @@
 """A worker gives prefetched messages back only if another consumer can take them."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

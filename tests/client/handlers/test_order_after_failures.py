@@ -1,7 +1,5 @@
 """A handler's failure does not break the order that its subscription's type promises."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests and replies: matching, timeouts and failures."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from random import Random

@@ -1,7 +1,5 @@
 """SIGTERM lets `run` finish its handlers, unless the program has its own use for the signal."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

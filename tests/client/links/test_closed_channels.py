@@ -1,7 +1,5 @@
 """What a closed channel leaves behind, and what it means for its calls."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The error that an operation raises after waiting in vain for valid credentials."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Owners that the client reaches through another broker only."""
 
-from __future__ import annotations
-
 import asyncio
 
 from magnetar import Client

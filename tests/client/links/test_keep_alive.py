@@ -1,7 +1,5 @@
 """Streams that are never idle, and brokers that fall silent."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The choice among the brokers in the service URL and the remembered ones."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

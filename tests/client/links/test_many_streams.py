@@ -1,7 +1,5 @@
 """More streams than a proxy lets through one connection."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

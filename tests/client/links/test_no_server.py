@@ -1,7 +1,5 @@
 """Without a server, every way in ends with one short public error."""
 
-from __future__ import annotations
-
 import re
 import socket
 import traceback

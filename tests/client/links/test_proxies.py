@@ -1,7 +1,5 @@
 """Links and the proxies that an environment names."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """A client with two sites. They do not replicate here, so that their ids and names collide."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import Client, InitialPosition, MessageId

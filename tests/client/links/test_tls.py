@@ -1,7 +1,5 @@
 """An encrypted link, and what happens when the server is not trusted."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import subprocess

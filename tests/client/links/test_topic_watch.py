@@ -1,7 +1,5 @@
 """Watching topics as a client does, with a broker that misbehaves on demand."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The HTTP/2 pings of clients and brokers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import grpc

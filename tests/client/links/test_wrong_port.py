@@ -1,7 +1,5 @@
 """A client at the wrong port gets an explanation at once, and the server logs one line."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

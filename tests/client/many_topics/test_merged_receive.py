@@ -1,7 +1,5 @@
 """Receiving from several links in turn: fairness, errors and ends, without any I/O."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

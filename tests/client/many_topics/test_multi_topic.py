@@ -1,7 +1,5 @@
 """Consumers of several topics and of patterns, with a real broker."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator

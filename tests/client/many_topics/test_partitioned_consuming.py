@@ -1,7 +1,5 @@
 """Consuming and reading all partitions of a topic, with a real broker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A small receive queue limits the prefetch over all partitions together."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import Client, Consumer, ConsumerType, InitialPosition

@@ -1,7 +1,5 @@
 """Messages that a user received and never settled count as failed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

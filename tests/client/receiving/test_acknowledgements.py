@@ -1,7 +1,5 @@
 """Groups of acknowledgements: their size, and how far a cumulative one goes."""
 
-from __future__ import annotations
-
 from magnetar.message_id import MessageId
 from magnetar.receiving.acknowledgements import MAX_POSITIONS_PER_REQUEST, Acknowledger
 from magnetar.receiving.receive_queue import ReceiveQueue

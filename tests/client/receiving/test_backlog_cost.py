@@ -1,7 +1,5 @@
 """Guards the cost of receiving full batches by counting calls and page faults, without a clock."""
 
-from __future__ import annotations
-
 import platform
 import subprocess
 import sys

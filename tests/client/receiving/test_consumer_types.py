@@ -1,7 +1,5 @@
 """Delivery by subscription type, and the notifications of an active consumer."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import chain
 

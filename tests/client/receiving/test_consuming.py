@@ -1,7 +1,5 @@
 """Consuming through the SDK: order, acknowledgement, redelivery, seek, and lost links."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Names in filters that are probably mistakes."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar.cli.messaging.filters import (

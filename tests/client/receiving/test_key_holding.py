@@ -1,7 +1,5 @@
 """Later messages of a key wait for its failed message, even if they were prefetched."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The receive queue's index by key stays consistent under every operation."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

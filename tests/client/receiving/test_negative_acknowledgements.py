@@ -1,7 +1,5 @@
 """Failed messages: when they are redelivered, and what is reported to the broker."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

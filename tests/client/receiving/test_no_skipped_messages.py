@@ -1,7 +1,5 @@
 """A message is acknowledged or skipped only at the application's request."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import re

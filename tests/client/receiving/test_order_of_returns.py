@@ -1,7 +1,5 @@
 """Neither prefetched messages nor those in transit overtake one that goes back to the broker."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Messages of a filtered entry keep the ids that they have in the log."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar.entry import (

@@ -1,7 +1,5 @@
 """Messages that may have crashed a worker: reported before delivery, and finally isolated."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

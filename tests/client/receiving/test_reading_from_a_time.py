@@ -1,7 +1,5 @@
 """Readers that seek to a time, and whether they then have a message available."""
 
-from __future__ import annotations
-
 import time
 
 from magnetar.sync import Client, Reader

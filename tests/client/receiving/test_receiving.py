@@ -1,7 +1,5 @@
 """How messages are received: many at once, by size, by policy, paused, and up to the end."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A rejected message becomes a dead letter at once, with or without a dead-letter policy."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

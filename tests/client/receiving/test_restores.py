@@ -3,8 +3,6 @@
 That happens with a broker of an older release, or if the clock is behind.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

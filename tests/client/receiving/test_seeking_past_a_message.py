@@ -1,7 +1,5 @@
 """A seek to a message id includes or excludes that message."""
 
-from __future__ import annotations
-
 from magnetar import ConsumerType, InitialPosition
 from magnetar.sync import Client
 

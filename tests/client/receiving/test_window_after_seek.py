@@ -1,7 +1,5 @@
 """After a seek, the prefetch window is small, and grows with what the application takes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Keyed traffic whose order can be checked, and a cluster without a delay for removals."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable

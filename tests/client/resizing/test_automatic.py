@@ -1,7 +1,5 @@
 """The policy `auto_resize_partitions` at real brokers. The tests say how busy each broker is."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

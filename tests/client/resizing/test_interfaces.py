@@ -1,7 +1,5 @@
 """Resizing through the blocking SDK, HTTP and the doctor."""
 
-from __future__ import annotations
-
 import asyncio
 
 import aiohttp

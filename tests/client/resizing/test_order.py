@@ -1,7 +1,5 @@
 """Subscriptions and readers get each key in order, across resizes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

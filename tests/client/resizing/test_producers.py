@@ -1,7 +1,5 @@
 """Producers move their pending messages to the new partitions."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A refused resize says why, and changes nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar.errors import (

@@ -1,7 +1,5 @@
 """A removed partition stays while something needs it, and then leaves nothing behind."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

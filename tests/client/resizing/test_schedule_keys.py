@@ -1,7 +1,5 @@
 """A name has one waiting message in a whole topic, whichever partition got it (N4)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """A resize reaches the other sites, and keys stay in order there."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from random import Random

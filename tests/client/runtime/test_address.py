@@ -1,7 +1,5 @@
 """Addresses as people, records and libraries write them."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar.links.service_url import ServiceUrl

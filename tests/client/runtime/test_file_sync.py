@@ -1,7 +1,5 @@
 """Syncing a file when `F_FULLFSYNC` fails."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

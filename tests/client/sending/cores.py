@@ -1,7 +1,5 @@
 """An open producer core whose clock stands still."""
 
-from __future__ import annotations
-
 from magnetar.sending.producer_core import ProducerCore, ProducerLimits
 
 

@@ -1,7 +1,5 @@
 """A broker with a client, and the messages that wait in a topic."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

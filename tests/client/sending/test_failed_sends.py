@@ -1,7 +1,5 @@
 """Every message is stored, or the program gets its error."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """Producing to partitioned topics, with real brokers on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections import Counter

@@ -1,7 +1,5 @@
 """A message's priority in the SDK, together with partitions, delays, peers and dead letters."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

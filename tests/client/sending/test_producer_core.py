@@ -1,7 +1,5 @@
 """The producer's core without any I/O."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 

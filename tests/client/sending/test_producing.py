@@ -1,7 +1,5 @@
 """Publishing through the SDK: nothing lost, doubled or reordered, whatever the link does."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """A message that is sent again is stored once, and keeps its id."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

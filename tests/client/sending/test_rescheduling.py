@@ -1,7 +1,5 @@
 """A producer cancels and moves its delayed messages."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The choice of a partition: Pulsar's hashes for keys, and round robin without a key."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """A delayed message has a name, by which it is replaced, found, moved and cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

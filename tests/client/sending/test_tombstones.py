@@ -1,7 +1,5 @@
 """A tombstone is a message with a key and a null value."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import TOMBSTONE, Client, ProducerInterceptor

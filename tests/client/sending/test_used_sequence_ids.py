@@ -1,7 +1,5 @@
 """A message with a used sequence id is confirmed only if it repeats the stored message."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Blocking programs that end, or are interrupted, with clients open."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.client.programs import run

@@ -1,7 +1,5 @@
 """Programs that fork: multiprocessing, gunicorn --preload, Celery."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar.sync import Client

@@ -1,7 +1,5 @@
 """The façade without an event loop, and the commands on top of it."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

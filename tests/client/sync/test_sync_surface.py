@@ -1,7 +1,5 @@
 """The blocking SDK has what the asynchronous one has, member by member."""
 
-from __future__ import annotations
-
 import inspect
 from typing import Any
 

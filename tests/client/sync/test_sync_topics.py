@@ -1,7 +1,5 @@
 """The façade without an event loop, with partitioned topics, lists and patterns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
 

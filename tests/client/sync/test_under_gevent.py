@@ -1,7 +1,5 @@
 """Programs in which gevent has replaced threads, sockets and locks."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.client.programs import run

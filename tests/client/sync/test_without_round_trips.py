@@ -1,7 +1,5 @@
 """`receive`, `acknowledge_async` and `send_async` mostly do not wait for the SDK's thread."""
 
-from __future__ import annotations
-
 import contextvars
 import sys
 import threading

@@ -1,7 +1,5 @@
 """A transaction's acknowledgements take effect with its commit, and an abort redelivers."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The inputs of an aborted transaction come before the messages that were prefetched."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import ConsumerType

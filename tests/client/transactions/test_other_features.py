@@ -1,7 +1,5 @@
 """Transactions together with replication, search, readers, sites, credentials and chunks."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import (

@@ -1,7 +1,5 @@
 """A transaction's messages are delivered once if it commits, and otherwise never."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

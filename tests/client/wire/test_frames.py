@@ -1,7 +1,5 @@
 """The hand coding and the generated coding of the hot frames are the same bytes."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """The window on a model of a link, in virtual time."""
 
-from __future__ import annotations
-
 import heapq
 from typing import NamedTuple
 

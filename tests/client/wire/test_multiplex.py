@@ -1,7 +1,5 @@
 """The frames and the flow control of a Multiplex call, without gRPC."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from random import Random

@@ -1,7 +1,5 @@
 """What gRPC makes of the options of clients and servers."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Paced Multiplex calls on a link with simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from contextlib import asynccontextmanager

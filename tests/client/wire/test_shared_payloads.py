@@ -1,7 +1,5 @@
 """Equal payloads of many streams travel as one."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """A folder with an app that `magnetar worker` runs."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A standalone server, and a new namespace per test that keeps all messages."""
 
-from __future__ import annotations
-
 from uuid import uuid4
 
 import pytest

@@ -1,7 +1,5 @@
 """A job, and a run of an app until its backlog is empty."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from functools import wraps

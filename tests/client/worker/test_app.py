@@ -1,7 +1,5 @@
 """Apps that run in the test's process, against the plugin's standalone server."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import threading

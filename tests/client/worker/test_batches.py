@@ -1,7 +1,5 @@
 """A handler with `batch` takes lists of messages."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import subprocess

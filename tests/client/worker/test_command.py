@@ -1,7 +1,5 @@
 """`magnetar worker` as a process, with real signals."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """Cron jobs on real brokers. Most tests set the workers' wall clock."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager

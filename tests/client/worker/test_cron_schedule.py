@@ -1,7 +1,5 @@
 """When a cron expression ticks, and which declarations are refused."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """What an `App` derives from a handler, and what it refuses where the handler is declared."""
 
-from __future__ import annotations
-
 import functools
 import re
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """An `Output` takes the delivery options of `send`."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Functions with `exactly_once` store each result once, and in the order of its key."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

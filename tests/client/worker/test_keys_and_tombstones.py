@@ -1,7 +1,5 @@
 """A function's results keep binary keys, and deletions reach its output."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 import pytest

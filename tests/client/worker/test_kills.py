@@ -1,7 +1,5 @@
 """Functions whose workers and brokers are killed."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

@@ -1,7 +1,5 @@
 """`App.running` with chosen handlers in a namespace of the test's own."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

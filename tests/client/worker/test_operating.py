@@ -1,7 +1,5 @@
 """What an operator sees of a worker with several processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

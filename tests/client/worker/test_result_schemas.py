@@ -1,7 +1,5 @@
 """A function's annotated result is registered as the schema of its output topic."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable, Iterator
 from dataclasses import dataclass, make_dataclass
 

@@ -1,7 +1,5 @@
 """Quick calls share a task and a visit to a thread, and behave as if each had its own."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextvars import ContextVar

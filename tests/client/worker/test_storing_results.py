@@ -1,7 +1,5 @@
 """A function without `exactly_once` goes on while its results are being stored."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 

@@ -1,7 +1,5 @@
 """A call that takes too long is cancelled, or counts as stuck."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

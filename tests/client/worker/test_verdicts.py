@@ -1,7 +1,5 @@
 """A handler or function raises `Reject` or `Retry`."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

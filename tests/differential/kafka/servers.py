@@ -1,7 +1,5 @@
 """One Kafka node with logins, ACLs and short timers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The connections and the state of one run against one server."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Chooses the steps of a seed, and runs them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial

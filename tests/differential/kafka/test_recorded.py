@@ -1,7 +1,5 @@
 """Replays the recorded findings, and compares the results with what Kafka responded."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

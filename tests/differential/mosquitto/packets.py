@@ -1,7 +1,5 @@
 """Encodes a client's packets. The table of properties is independent of the broker's."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from broker.protocols.mqtt.fields import Reader, binary

@@ -1,7 +1,5 @@
 """One client with its side of a session. It records what the server sends."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import defaultdict

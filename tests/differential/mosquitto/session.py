@@ -1,7 +1,5 @@
 """The clients of one run against one server, and the wait for the end of each step."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Starts Mosquitto, chooses the steps of a seed, and runs them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tempfile

@@ -1,7 +1,5 @@
 """Replays the recorded steps on two brokers, and compares the results with Mosquitto's."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.settings import MqttLimits

@@ -1,7 +1,5 @@
 """Calls the Java client from Python, in one JVM for all runs."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import json

@@ -1,7 +1,5 @@
 """Former faults that the differential test must find, each as replacements of source text."""
 
-from __future__ import annotations
-
 from tests.differential.subject import mutant
 
 HANDLER = "broker/protocols/pulsar"

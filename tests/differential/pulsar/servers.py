@@ -1,7 +1,5 @@
 """Apache Pulsar with one broker and one bookie, and with transactions and topic policies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

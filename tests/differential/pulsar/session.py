@@ -1,7 +1,5 @@
 """The client and the names of one run."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Chooses the steps of a seed, and runs them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from itertools import zip_longest

@@ -3,8 +3,6 @@
 A message that arrives without being due is part of the observation of that step or a later one.
 """
 
-from __future__ import annotations
-
 import time
 import zlib
 from collections.abc import AsyncIterator, Iterable

@@ -1,7 +1,5 @@
 """A connection with one channel for the steps and one for counting, built on our codec."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The virtual host and the connections of one run against one server."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Starts RabbitMQ, chooses the steps of a seed, and runs them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial

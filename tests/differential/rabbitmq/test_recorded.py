@@ -1,7 +1,5 @@
 """Replays the recorded findings on two brokers, and compares the results with RabbitMQ's."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -5,8 +5,6 @@ either server. Tests that start containers are never run. The tests connect anon
 server only logs what it would refuse.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Either server, set up as the Go module's `integration-tests` and `scripts` expect."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """Compiles the tests of the Go module, and runs each in a process of its own."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

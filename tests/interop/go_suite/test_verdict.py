@@ -1,7 +1,5 @@
 """The verdict on a run of the Go client's tests."""
 
-from __future__ import annotations
-
 from tests.interop.go_suite.verdict import judge, read_baseline, read_expected_failures
 
 BASELINE = {"TestOffline": False} | {f"Test{n}": True for n in range(10)}

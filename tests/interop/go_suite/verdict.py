@@ -1,7 +1,5 @@
 """Compares a run with the tests that pass against Pulsar, and with the expected failures."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Mapping, Set
 from pathlib import Path

@@ -3,8 +3,6 @@
 With DEPLOYMENTS=kafka, the tests run against Kafka instead of Magnetar.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Three brokers, of which a test kills one at a time, and the records that check an application."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Downloads Kafka's tools, other clients, and the tests of franz-go and kafka-python."""
 
-from __future__ import annotations
-
 import json
 import sys
 import tarfile

@@ -3,8 +3,6 @@
 It prints each record when it has processed it, and when the broker has confirmed its acceptance.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
 

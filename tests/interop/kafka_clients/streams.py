@@ -1,7 +1,5 @@
 """Starts Kafka Streams applications, and makes their input."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack

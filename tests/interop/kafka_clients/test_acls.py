@@ -1,7 +1,5 @@
 """kafka-acls.sh manages ACLs, and Kafka Streams runs with those that Kafka's docs give it."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from contextlib import ExitStack

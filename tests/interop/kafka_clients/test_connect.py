@@ -1,7 +1,5 @@
 """Distributed Kafka Connect runs with the ACLs of Kafka's docs, and survives failures."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -1,7 +1,5 @@
 """Flink's sink with the transaction naming `POOLING` writes each record once."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Runs the commands of the manual's page on migrating, from a real Kafka."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Clients with their default settings produce and consume in groups, and Kafka's tools work."""
 
-from __future__ import annotations
-
 import re
 import sys
 

@@ -1,7 +1,5 @@
 """The manual's program for Quix Streams keeps its totals and windows across crashes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """kafka-configs.sh manages SCRAM users, and the Java client and kcat log in as them."""
 
-from __future__ import annotations
-
 import secrets
 
 import pytest

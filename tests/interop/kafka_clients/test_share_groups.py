@@ -1,7 +1,5 @@
 """Share consumers process every record, whatever is killed, and Kafka's tools manage the group."""
 
-from __future__ import annotations
-
 import sys
 import time
 from contextlib import ExitStack

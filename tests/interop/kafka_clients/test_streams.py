@@ -1,7 +1,5 @@
 """Kafka Streams with `exactly_once_v2` gives each result once, whatever is killed."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections import Counter, defaultdict

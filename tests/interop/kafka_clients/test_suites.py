@@ -1,7 +1,5 @@
 """The integration tests of franz-go and kafka-python. Their output is in build/interop/kafka."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

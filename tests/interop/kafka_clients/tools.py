@@ -1,7 +1,5 @@
 """Runs Kafka's command-line tools."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import subprocess

@@ -3,8 +3,6 @@
 With DEPLOYMENTS=mosquitto, the tests run against Mosquitto instead of Magnetar.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Downloads MQTT clients, and the tests of those that ship any."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

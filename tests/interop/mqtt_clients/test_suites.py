@@ -1,7 +1,5 @@
 """The tests of two clients. Their output is in build/interop/mqtt."""
 
-from __future__ import annotations
-
 import re
 import sys
 import tomllib

@@ -3,8 +3,6 @@
 With DEPLOYMENTS=pulsar, the scenarios run against Pulsar instead of Magnetar.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

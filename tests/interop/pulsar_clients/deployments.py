@@ -1,7 +1,5 @@
 """The clusters that the scenarios run against, and what a scenario can ask of them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Compiles the programs, and lists and runs their scenarios."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

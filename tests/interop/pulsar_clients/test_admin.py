@@ -1,7 +1,5 @@
 """Pulsar's own admin client, which `pulsar-admin` is made of, administers a broker."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs each scenario of the Java and the Go program against each deployment."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import closing

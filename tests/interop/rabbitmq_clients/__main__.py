@@ -3,8 +3,6 @@
 With DEPLOYMENTS=rabbitmq, the tests run against RabbitMQ instead of Magnetar.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

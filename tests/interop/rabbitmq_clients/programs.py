@@ -1,7 +1,5 @@
 """Downloads RabbitMQ's clients, and the tests of those that ship any."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Runs a client's program to its end."""
 
-from __future__ import annotations
-
 import os
 
 from bench.peers.servers import run_tool

@@ -1,7 +1,5 @@
 """The integration tests of four clients. Their output is in build/interop/rabbitmq."""
 
-from __future__ import annotations
-
 import re
 import sys
 import tomllib

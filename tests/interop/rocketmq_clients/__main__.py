@@ -1,7 +1,5 @@
 """python -m tests.interop.rocketmq_clients [OPTIONS OF PYTEST]"""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Both programs read commands from their input, and print one line for each result or event.
 """
 
-from __future__ import annotations
-
 import os
 import queue
 import subprocess

@@ -1,7 +1,5 @@
 """RocketMQ's Python and Java clients, while the owner of their topic is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import ExitStack

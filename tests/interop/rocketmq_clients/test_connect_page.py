@@ -1,7 +1,5 @@
 """The program for RocketMQ on the console's page `connect`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

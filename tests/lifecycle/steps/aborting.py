@@ -1,7 +1,5 @@
 """A worker with prefetched messages goes on after some of its transactions abort or time out."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Brokers take a backup while applications publish and consume. `restoring` restores it."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 

@@ -1,7 +1,5 @@
 """Operators create and delete subscriptions, and move their positions."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 
 from magnetar import InitialPosition

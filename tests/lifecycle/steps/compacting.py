@@ -1,7 +1,5 @@
 """Operators compact topics, and applications read the latest values."""
 
-from __future__ import annotations
-
 from magnetar.admin.topic_values import TopicStats
 from tests.lifecycle.checks import check_topic
 from tests.lifecycle.log_model import Log

@@ -1,7 +1,5 @@
 """Workers come and go, process messages, and fail."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Tokens expire and are renewed, and permissions are revoked."""
 
-from __future__ import annotations
-
 import asyncio
 
 from broker.access.reauthorization import CHECK_INTERVAL_S

@@ -1,7 +1,5 @@
 """A newcomer's programs, which pass no argument that has a default."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from magnetar import Client

@@ -1,7 +1,5 @@
 """An operator deletes a topic, and erases all that is deleted."""
 
-from __future__ import annotations
-
 from magnetar.errors import StorageError
 from tests.lifecycle.checks import check_all
 from tests.lifecycle.reading import check_readable

@@ -1,7 +1,5 @@
 """Policies delete subscriptions without consumers, and inactive topics."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Readers and Kafka consumers start, and stay connected during the next steps."""
 
-from __future__ import annotations
-
 from magnetar import InitialPosition
 from tests.lifecycle.followers import KAFKA_MODES, Follower, KafkaFollower, ReaderFollower
 from tests.lifecycle.log_model import Log

@@ -1,7 +1,5 @@
 """Applications in other languages, which send each request to any broker's `Messaging` service."""
 
-from __future__ import annotations
-
 import grpc
 
 from magnetar import ConsumerType

@@ -1,7 +1,5 @@
 """Operators search and trace messages, and ask what is wrong."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from contextlib import suppress

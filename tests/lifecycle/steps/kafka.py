@@ -1,7 +1,5 @@
 """Applications that use Kafka's protocol."""
 
-from __future__ import annotations
-
 import struct
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable

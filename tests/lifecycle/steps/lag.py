@@ -1,7 +1,5 @@
 """Operators look at the lag everywhere, and consumers then get that many messages."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

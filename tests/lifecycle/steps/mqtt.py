@@ -1,7 +1,5 @@
 """MQTT devices with persistent sessions, in their own namespace at each site."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Devices and a queue that talk through `amq.topic`, in a namespace that lasts for one step."""
 
-from __future__ import annotations
-
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.lifecycle.sites import KEY, Site

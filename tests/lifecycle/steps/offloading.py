@@ -1,7 +1,5 @@
 """Ledgers move to the object store by policy and on request, and the store has outages."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

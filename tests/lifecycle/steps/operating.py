@@ -1,7 +1,5 @@
 """Topics are unloaded and striped, and brokers and sites restart."""
 
-from __future__ import annotations
-
 from tests.lifecycle.checks import check_all
 from tests.lifecycle.model import Topic
 from tests.lifecycle.reading import check_readable

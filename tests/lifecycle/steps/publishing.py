@@ -1,7 +1,5 @@
 """Producers: ordinary, delayed and repeated messages, and sends that are cut short."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from functools import partial

@@ -1,7 +1,5 @@
 """Applications that use Pulsar's binary protocol."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager

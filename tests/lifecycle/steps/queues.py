@@ -1,7 +1,5 @@
 """Applications that use exchanges and queues over AMQP, in their own namespace at each site."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

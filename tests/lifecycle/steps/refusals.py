@@ -1,7 +1,5 @@
 """Calls that must be refused, and must then have changed nothing."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from magnetar import ConsumerType, InitialPosition

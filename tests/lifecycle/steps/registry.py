@@ -1,7 +1,5 @@
 """The registry of steps, and the functions that list their possible targets."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any

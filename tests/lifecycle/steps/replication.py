@@ -1,7 +1,5 @@
 """Replication is turned on and off, and the sites change their roles."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from magnetar.admin.topic_values import FailoverStatus

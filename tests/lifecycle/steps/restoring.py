@@ -1,7 +1,5 @@
 """Backups are taken and restored while clients stay connected, and a lost site is built again."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

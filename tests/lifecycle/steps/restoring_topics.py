@@ -1,7 +1,5 @@
 """An operator restores a copy of one topic into the running cluster, reads it and deletes it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from magnetar import ConsumerType

@@ -1,7 +1,5 @@
 """Topics with their own retention and compaction get values and tombstones, and time passes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from magnetar import TOMBSTONE, ConsumerType, InitialPosition

@@ -1,7 +1,5 @@
 """Applications that use RocketMQ's protocol."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Producers with schemas. A message's number says which schema wrote it, wherever it is later."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

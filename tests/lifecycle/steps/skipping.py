@@ -1,7 +1,5 @@
 """A topic's first subscription starts after messages that nobody has read."""
 
-from __future__ import annotations
-
 from magnetar import InitialPosition
 from tests.lifecycle.sites import Site
 from tests.lifecycle.steps.registry import active_site, step

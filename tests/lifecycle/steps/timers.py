@@ -1,7 +1,5 @@
 """Named delayed messages are replaced, found, moved and cancelled, whatever happened in between."""
 
-from __future__ import annotations
-
 from magnetar import ScheduleOutcome
 from tests.lifecycle.model import Topic
 from tests.lifecycle.steps.publishing import DAY_S, until_due

@@ -1,7 +1,5 @@
 """Topics are created, grow, shrink, change their policies, end, and are created again."""
 
-from __future__ import annotations
-
 import asyncio
 
 from magnetar.errors import ResourceExists, TopicNotFound

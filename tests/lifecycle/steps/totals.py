@@ -1,7 +1,5 @@
 """A broker crashes while no client uses the topics, and an operator looks at the totals."""
 
-from __future__ import annotations
-
 from broker.access.rules import Resource
 from broker.api.requests import SYSTEM
 from broker.service.administration.cluster.view import ClusterView

@@ -1,7 +1,5 @@
 """Transactions publish to all topics and acknowledge in one, and stay open across other steps."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 

@@ -1,7 +1,5 @@
 """A backup is taken while a transaction is open and delayed messages wait, and is restored."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from magnetar import Client, ScheduleOutcome, Transaction

@@ -1,7 +1,5 @@
 """Each site has a stored user with ACLs. Operators close connections and limit the tenant."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Time passes while topics and coordinators are unloaded or moved, and nobody asks about them."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from broker.features.groups.coordinator import topic_of

@@ -1,7 +1,5 @@
 """The embedded store: sessions, determinism, durability and group commit."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The served store: its session through broken, silent and restarted servers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A session outlives dead servers among living ones, and errors that kazoo does not expect."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

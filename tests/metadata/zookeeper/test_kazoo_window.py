@@ -1,7 +1,5 @@
 """The window through which requests reach kazoo."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

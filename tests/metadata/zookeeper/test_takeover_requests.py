@@ -1,7 +1,5 @@
 """The requests that ZooKeeper receives when a broker takes topics over."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """The ZooKeeper store against a real server that falls silent, crashes and ends sessions."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """TLS, SASL and ACLs on a real ZooKeeper."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Iterator

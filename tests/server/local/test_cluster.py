@@ -1,7 +1,5 @@
 """The folder, processes and context of a local cluster, with shell scripts as its servers."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from dataclasses import replace

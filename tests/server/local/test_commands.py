@@ -1,7 +1,5 @@
 """`magnetar local` with real servers."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

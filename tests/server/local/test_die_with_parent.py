@@ -1,7 +1,5 @@
 """A child ends with its parent, also on a system without `prctl`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

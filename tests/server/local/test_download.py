@@ -1,7 +1,5 @@
 """Downloads from a mirror whose URL has a login."""
 
-from __future__ import annotations
-
 import hashlib
 import threading
 from base64 import b64encode

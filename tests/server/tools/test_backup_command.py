@@ -1,7 +1,5 @@
 """`magnetar backup`, against a broker in the SDK's own loop."""
 
-from __future__ import annotations
-
 import json
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """A tool's connections to the cluster."""
 
-from __future__ import annotations
-
 from random import Random
 
 from magnetar.runtime.clock import SystemClock

@@ -1,7 +1,5 @@
 """`magnetar restore` says what will expire, and restores what is intact in a damaged backup."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import InitialPosition

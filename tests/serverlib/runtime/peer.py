@@ -1,7 +1,5 @@
 """One end of a framed connection, for tests."""
 
-from __future__ import annotations
-
 import asyncio
 
 from magnetar.runtime.network import FrameLink, OnClosed, OnFrame

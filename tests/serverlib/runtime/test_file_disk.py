@@ -1,7 +1,5 @@
 """The real disk: durability calls, errors and names."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """What every `ObjectStore` does, and then what is special about a bucket and about a folder."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

@@ -1,7 +1,5 @@
 """Listening on IPv4 and IPv6 together, and the errors for ports that are unavailable."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Framed links over real sockets on the loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Framed links over TLS, and the files that configure it."""
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Compares a restored backup of the cluster workload with what its clients saw."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from math import inf
 

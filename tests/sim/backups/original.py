@@ -1,7 +1,5 @@
 """Checks which of the original's objects a restored cluster would delete (O10)."""
 
-from __future__ import annotations
-
 from ledger.backup.manifest import Manifest
 from ledger.offload.original import survey_original
 from ledger.offload.store import OffloadStore

@@ -1,7 +1,5 @@
 """A new cluster without faults, of any size, that is filled from another one's backup."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Coroutine

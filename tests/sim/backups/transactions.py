@@ -1,7 +1,5 @@
 """Checks that a restored backup has each transaction as a whole or not at all."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator

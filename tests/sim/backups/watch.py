@@ -1,7 +1,5 @@
 """Takes backups, carries the requests of their cuts, and checks what they leave in the store."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import suppress

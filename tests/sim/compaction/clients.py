@@ -1,7 +1,5 @@
 """The clients of the compaction workload."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """What was published, and what a reader of the compacted topic must therefore get."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

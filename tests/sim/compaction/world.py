@@ -1,7 +1,5 @@
 """The faults, policies and final checks of the compaction workload."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The clients of the workload of half messages."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

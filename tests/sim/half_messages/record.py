@@ -1,7 +1,5 @@
 """What the clients have seen of each half message, and the rules that this must follow."""
 
-from __future__ import annotations
-
 from broker.api.half_messages import Decision
 from broker.topic.schedule.interface import ScheduleResult
 from magnetar.scheduled_id import ScheduledId

@@ -1,7 +1,5 @@
 """The faults and final checks of the workload of half messages."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Parses the batches of a response, with every compression."""
 
-from __future__ import annotations
-
 from kafka.record.default_records import DefaultRecordBatch
 from kafka.record.util import calc_crc32c
 

@@ -1,7 +1,5 @@
 """An idempotent producer that resends what is unconfirmed, and members of a consumer group."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """An operator who resets the group, and members that stop for that and may return too early."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A member of a share group that sends exactly what a test says, over any connection."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A share group gets every record, and none again after its acceptance was confirmed (K13)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from itertools import product

@@ -1,7 +1,5 @@
 """The client's side of Kafka's frames and batches, for the simulator and for raw clients."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 from broker.protocols.kafka.apis import API_VERSIONS, APIS, REQUEST_HEADER, SIZE, Header

@@ -1,7 +1,5 @@
 """The brokers and the checks of the Kafka workload."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

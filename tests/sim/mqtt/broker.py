@@ -1,7 +1,5 @@
 """A simulated broker that also runs the handler of MQTT."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from dataclasses import replace

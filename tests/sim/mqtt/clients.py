@@ -1,7 +1,5 @@
 """MQTT clients that follow the specification, and lose their connections at any moment."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator

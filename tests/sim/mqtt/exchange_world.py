@@ -1,7 +1,5 @@
 """The MQTT workload in a namespace that joins it to `amq.topic` (T11)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A client that changes many retained messages, and one that reads them slowly (T8)."""
 
-from __future__ import annotations
-
 import asyncio
 
 from broker.features.mqtt.events import Event

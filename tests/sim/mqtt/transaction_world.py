@@ -1,7 +1,5 @@
 """The MQTT workload, with commands that are sent to devices in transactions (T12)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The faults, the phases and the final checks of the MQTT workload."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Faults of the object store, and faults of a broker at the steps of an upload."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

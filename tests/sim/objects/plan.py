@@ -1,7 +1,5 @@
 """Whether and how a seed offloads, and takes backups."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """A simulated object store. A request is applied even if its caller has given up or died."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

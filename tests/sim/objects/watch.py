@@ -1,7 +1,5 @@
 """Checks the rules of offloading at each change of a topic or an object, and at the end."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Iterator

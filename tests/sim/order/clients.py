@@ -1,7 +1,5 @@
 """A writer, and applications that use the SDK's consumer and handlers."""
 
-from __future__ import annotations
-
 import zlib
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Checks I34 where it is promised: at the application."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 
 

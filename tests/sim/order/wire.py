@@ -1,7 +1,5 @@
 """The Consume stream of the SDK and of the broker, over a simulated link in place of gRPC."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress

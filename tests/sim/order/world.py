@@ -1,7 +1,5 @@
 """The subscriptions, links and final checks of the order workload."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

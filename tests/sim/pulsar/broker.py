@@ -1,7 +1,5 @@
 """A simulated broker that also runs the handler of Pulsar's protocol."""
 
-from __future__ import annotations
-
 from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar.connection import PulsarConnection
 from magnetar.runtime.network import Address

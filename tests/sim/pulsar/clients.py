@@ -1,7 +1,5 @@
 """Clients that behave like Pulsar's: they resend what has no receipt, and join chunks strictly."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The faults and the final check of the Pulsar workload."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field, replace
 

@@ -1,7 +1,5 @@
 """A simulated broker with links to the owners of queues, and with clients of its own."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The clients of one broker. They call it as a protocol handler does, and end with it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """What the clients of exchanges and queues have done and seen, and the checks of it."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The faults, the phases and the final checks of the workload of exchanges and queues."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A simulated broker with the administration that resizing needs, and a link to another site."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

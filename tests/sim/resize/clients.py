@@ -1,7 +1,5 @@
 """The clients of the resize workload. The producer uses the SDK's cores and its rerouting."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What was sent and processed in the resize workload, and the checks of it."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass

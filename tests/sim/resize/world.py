@@ -1,7 +1,5 @@
 """The phases of the resize workload. Only the first site has producers and an operator."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

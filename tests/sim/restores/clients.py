@@ -1,7 +1,5 @@
 """Clients that keep running, with all they remember, while the cluster is restored."""
 
-from __future__ import annotations
-
 from broker.api.requests import SHARED_ACCESS, InitialPosition, MessagePosition, OpenConsumer
 from broker.protocols.kafka.errors import Code
 from magnetar.entry import EntryView, encode_batch, parse_prefix

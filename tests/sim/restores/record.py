@@ -1,7 +1,5 @@
 """What the clients have seen of ids and offsets, across all restores (M19)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 

@@ -1,7 +1,5 @@
 """The restores workload: one backup is restored twice, beside other faults."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The clients of a cluster. They run inside each broker that believes it owns the topic."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque

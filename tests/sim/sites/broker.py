@@ -1,7 +1,5 @@
 """A simulated broker that is also on the network between the clusters."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The groups workload: a consumer group that moves between clusters, which all take messages."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque

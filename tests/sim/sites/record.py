@@ -1,7 +1,5 @@
 """The expected fate of each message, compared with the logs of the clusters (I21)."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ They wait through the faults and the restore. One cluster then finds each by its
 due, so the logs show which message each cluster has kept.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

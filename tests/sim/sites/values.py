@@ -1,7 +1,5 @@
 """The values workload: a topic that one cluster compacts, and that another joins late or loses."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque

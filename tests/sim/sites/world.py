@@ -4,8 +4,6 @@ The links between them may be slow and long, and fail in either direction. Whole
 power.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """A simulated broker whose steps of transactions can arrive late, twice or never."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The clients that run transactions: sources that only publish, and workers that also consume."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ Each message has a value of its own. A transaction counts as committed if its cl
 if anyone has read one of its messages.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """A Kafka application that commits its offsets in the transaction that publishes its outputs."""
 
-from __future__ import annotations
-
 import zlib
 from collections import Counter
 from functools import partial

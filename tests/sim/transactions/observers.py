@@ -1,7 +1,5 @@
 """The clients that only read, and operators who disturb the topics and abort transactions."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from functools import partial

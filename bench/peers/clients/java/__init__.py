@@ -1,7 +1,5 @@
 """Runs the Java clients of Pulsar, Kafka and RabbitMQ in one JVM, which stays warm between runs."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

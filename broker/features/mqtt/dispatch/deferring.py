@@ -1,7 +1,5 @@
 """Keeps the messages of open transactions out of the sessions' queues until they commit (T12)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache
 

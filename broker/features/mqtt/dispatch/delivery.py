@@ -1,7 +1,5 @@
 """Sends the sessions' queued messages, and handles their acknowledgements."""
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Finds the messages in the log's entries, and the copies that subscriptions get of them."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

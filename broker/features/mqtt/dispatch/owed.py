@@ -1,7 +1,5 @@
 """Tells retention which messages the sessions are owed, so that it keeps no others (T10)."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Hashable, Iterable
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ A session's queue is bounded. One that is full lags: it remembers where to go on
 matches the messages from there when it has room again (T4).
 """
 
-from __future__ import annotations
-
 import logging
 from collections import OrderedDict
 from collections.abc import Sized

@@ -1,7 +1,5 @@
 """The owner's end of the link that carries one broker's MQTT clients."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from broker.cluster.links.link_pb2 import Open, Request, Response

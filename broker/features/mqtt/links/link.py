@@ -3,8 +3,6 @@
 The connections outlive the stream. On the next one, each is resumed, and repeats its requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

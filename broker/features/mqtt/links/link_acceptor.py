@@ -1,7 +1,5 @@
 """Opens the topic that a broker's link for MQTT clients asks for."""
 
-from __future__ import annotations
-
 from broker.cluster.links.link_pb2 import Open
 from broker.cluster.links.session import Handler, LinkSession
 from broker.cluster.topic_locator import TopicLocator

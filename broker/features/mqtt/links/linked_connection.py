@@ -1,7 +1,5 @@
 """What a client's broker keeps of a connection, to resume it at the next owner (T6)."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final, Protocol
 

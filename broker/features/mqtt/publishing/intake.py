@@ -1,7 +1,5 @@
 """Stores the messages of all clients in batches, and reports each once it has been routed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

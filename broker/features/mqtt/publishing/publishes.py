@@ -1,7 +1,5 @@
 """Accepts or refuses what clients publish, and stores a message with QoS 2 once (T2)."""
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable

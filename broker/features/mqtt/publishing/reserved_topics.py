@@ -1,7 +1,5 @@
 """The MQTT topics to which clients cannot simply publish."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Lists retained messages for operators: as a tree, or by a filter. A page takes limited work."""
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable
 from dataclasses import replace

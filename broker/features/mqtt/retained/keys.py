@@ -1,7 +1,5 @@
 """Sorts MQTT topics level by level, and finds the matches of a filter in that order."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Divides `mqtt.retained_bytes` among its uses, and refuses the messages that do not fit."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """How far a session has read the retained messages for its new subscriptions."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import OrderedDict
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ live message is for a topic that the read has not reached, that topic's retained
 first, and the read skips it later.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import OrderedDict

@@ -9,8 +9,6 @@ It is the only part that stays in memory. A message without bytes hides those of
 Each entry begins with `MAGIC`, which includes the version, and a letter for its kind.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence

@@ -5,8 +5,6 @@ ledger has the later ones. A change leaves memory, and so the next snapshot, onl
 lists a run that has it (T8).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence

@@ -3,8 +3,6 @@
 Nothing here does I/O. A call that needs an entry of a run raises `NotLoaded`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import OrderedDict
 from collections.abc import Iterator

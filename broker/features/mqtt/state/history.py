@@ -1,7 +1,5 @@
 """What has lately happened to a client id. Only the current owner knows it; it is not stored."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from enum import StrEnum
 from typing import Final, NamedTuple

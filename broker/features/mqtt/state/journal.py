@@ -1,7 +1,5 @@
 """Writes changes to the state ledger, and holds back the events that depend on them (T3)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The changes to a topic's MQTT sessions and retained messages, and the records that carry them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, get_args, get_type_hints

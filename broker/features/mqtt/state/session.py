@@ -1,7 +1,5 @@
 """The stored state of one session."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Mapping
 from itertools import chain

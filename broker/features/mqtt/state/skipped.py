@@ -1,7 +1,5 @@
 """The parts of the log whose messages with QoS 0 a lagging session is not owed."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A topic's MQTT sessions and retained messages: the result of its `MqttChange`s."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from itertools import chain

@@ -1,7 +1,5 @@
 """Finds the filters that match an MQTT topic."""
 
-from __future__ import annotations
-
 
 class TopicTree[Value]:
     """A mapping whose keys are topic filters. It has a node per level."""

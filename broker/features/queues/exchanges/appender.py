@@ -1,7 +1,5 @@
 """Collects the messages for one queue, from all connections, while a batch is being stored."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable

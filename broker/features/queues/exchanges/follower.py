@@ -1,7 +1,5 @@
 """A broker's copy of one namespace's topology, which it may use while it has a lease (Q1)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

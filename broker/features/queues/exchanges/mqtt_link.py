@@ -1,7 +1,5 @@
 """The link that takes the messages of `amq.topic` to the owner of a namespace's MQTT sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from broker.cluster.links.link import LinkContext

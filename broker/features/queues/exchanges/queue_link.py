@@ -1,7 +1,5 @@
 """The link from this broker to one generation of a queue."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from broker.cluster.links.deliveries import Deliveries

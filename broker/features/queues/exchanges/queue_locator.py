@@ -1,7 +1,5 @@
 """Finds the broker to which the link to a queue or to a namespace's topology connects."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

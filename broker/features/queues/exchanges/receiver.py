@@ -8,8 +8,6 @@ share one prefetch limit, or the limit was lowered. The message then returns to 
 do those that are on their way behind it, so that none overtakes it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Connects a broker to coordinators and queues, without checking permissions."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

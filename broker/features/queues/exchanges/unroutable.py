@@ -1,7 +1,5 @@
 """Counts the messages that reached no queue at this broker, per exchange."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final
 

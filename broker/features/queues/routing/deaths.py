@@ -1,7 +1,5 @@
 """Turns a message into a dead letter, with the headers that RabbitMQ gives it."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Any
 

@@ -3,8 +3,6 @@
 That is jump hashing (Lamping and Veach), with Erlang's `phash2` as the seed of its `exs1024`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Finds the bindings of one exchange that match a message."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence

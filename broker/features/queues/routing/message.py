@@ -4,8 +4,6 @@ Its properties have AMQP's encoding. A batch stores them unchanged in the messag
 the exchange and the routing key. Other clients see the headers as text properties.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Maps the names of queues and exchanges, which may have any character, to topics."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from urllib.parse import unquote
 

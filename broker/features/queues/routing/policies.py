@@ -1,7 +1,5 @@
 """A namespace's policies and defaults, and how they combine with a queue's arguments."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Encodes the field tables of AMQP 0-9-1, with the type letters that RabbitMQ's clients use."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Mapping
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """The exchanges, queues and bindings of one namespace."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Exchanges, queues and bindings. Their `arguments` are encoded tables."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, fields, replace
 from enum import IntEnum, StrEnum
 from functools import cached_property

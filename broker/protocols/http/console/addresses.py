@@ -1,7 +1,5 @@
 """Chooses the addresses at which a program on the browser's machine reaches the cluster."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

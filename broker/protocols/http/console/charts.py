@@ -1,7 +1,5 @@
 """Computes the SVG paths of the charts and of the picture of a topic's ledgers."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

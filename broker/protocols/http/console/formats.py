@@ -1,7 +1,5 @@
 """Formats and parses the numbers and times of the console. All times are in UTC."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Final
 

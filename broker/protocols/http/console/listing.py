@@ -1,7 +1,5 @@
 """Filters, sorts and pages a list by the query parameters of a request."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace

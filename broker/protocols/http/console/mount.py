@@ -4,8 +4,6 @@ Importing Jinja2 and compiling the templates is slow. Both steps therefore run i
 first request arrives.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING

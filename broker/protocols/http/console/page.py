@@ -1,7 +1,5 @@
 """The definitions of a page and of a form's action, and the call that their handlers receive."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple

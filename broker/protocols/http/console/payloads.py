@@ -1,7 +1,5 @@
 """Shows a payload as JSON, text or hexadecimal digits, within a limit on its length."""
 
-from __future__ import annotations
-
 import codecs
 import json
 import re

@@ -1,7 +1,5 @@
 """The template engine. Every value is escaped and shortened unless a template says otherwise."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import cache

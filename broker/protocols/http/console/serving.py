@@ -1,7 +1,5 @@
 """Authenticates, authorizes and renders the console's requests."""
 
-from __future__ import annotations
-
 import logging
 from base64 import b64encode
 from collections.abc import Mapping

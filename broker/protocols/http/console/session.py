@@ -5,8 +5,6 @@ from the cluster key. Each request is authenticated with that header again, so a
 changed password ends the session. So does signing out, which `tenants.ended_sessions` records.
 """
 
-from __future__ import annotations
-
 import hmac
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from contextlib import suppress

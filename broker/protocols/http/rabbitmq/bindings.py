@@ -1,7 +1,5 @@
 """Routes for bindings. Each queue is also listed as bound to the default exchange."""
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64encode
 from collections.abc import Iterable
 from functools import partial

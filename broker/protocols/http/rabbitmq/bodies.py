@@ -1,7 +1,5 @@
 """Reads the body of an authorized request."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from aiohttp import web

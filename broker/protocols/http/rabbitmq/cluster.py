@@ -1,7 +1,5 @@
 """Routes for the overview and the nodes, which are the brokers."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.features.queues.routing.values import DELAYED_TYPE, MatchType

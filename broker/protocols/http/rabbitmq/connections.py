@@ -1,7 +1,5 @@
 """Routes for AMQP connections. A connection's name is its id in the register."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Routes that export and import definitions, as `magnetar exchanges` does."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.protocols.http.rabbitmq.bodies import read_content

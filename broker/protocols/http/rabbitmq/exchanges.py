@@ -1,7 +1,5 @@
 """Routes for exchanges."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.access.pattern_rules import DEFAULT_EXCHANGE

@@ -1,7 +1,5 @@
 """Routes for health checks. One that fails has the status 503."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Applies the query parameters of lists: `name`, `use_regex`, `sort`, `page` and `columns`."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable

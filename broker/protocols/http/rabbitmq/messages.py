@@ -1,7 +1,5 @@
 """Routes that publish a message and get messages, with AMQP's properties as JSON."""
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from contextlib import suppress
 from typing import Final

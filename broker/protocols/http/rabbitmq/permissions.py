@@ -1,7 +1,5 @@
 """Routes for permissions, which are the pattern permissions of namespaces."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Routes for policies and operator policies."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

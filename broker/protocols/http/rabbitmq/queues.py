@@ -1,7 +1,5 @@
 """Routes for queues and their consumers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A route of the management API, and the authorized call that its handler gets."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The table of all routes, and the calls that are refused."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.protocols.http.rabbitmq import (

@@ -1,7 +1,5 @@
 """Routes for the stored users of tenants. The tag `administrator` is a grant on the tenant."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

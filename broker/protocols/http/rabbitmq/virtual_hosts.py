@@ -1,7 +1,5 @@
 """Routes for virtual hosts, which are namespaces."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A request to Confluent's API, with the parsers of its path, query and body."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The calls of Confluent's API. Each returns the JSON values of its response."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Matches a request to its route, authorizes it, and converts errors to Confluent's responses."""
 
-from __future__ import annotations
-
 import json
 import logging
 from typing import Any, Final

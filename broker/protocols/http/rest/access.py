@@ -1,7 +1,5 @@
 """Routes for revoked tokens, refused clients and roles. Pulsar has no equivalent."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Final
 

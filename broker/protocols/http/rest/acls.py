@@ -1,7 +1,5 @@
 """Routes for the ACLs and pattern permissions of a namespace. Pulsar has no equivalent."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Final
 

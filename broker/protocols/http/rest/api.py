@@ -4,8 +4,6 @@ Importing pydantic and building the routes is slow. Both steps therefore run in 
 first request arrives, so that they delay neither the broker's start nor message traffic.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from http import HTTPStatus

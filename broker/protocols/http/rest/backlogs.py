@@ -1,7 +1,5 @@
 """Routes that act on all topics or subscriptions of a namespace."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Routes for backups. Pulsar has no equivalent."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final
 

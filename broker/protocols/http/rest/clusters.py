@@ -1,7 +1,5 @@
 """Routes for this cluster, its peers, and failover."""
 
-from __future__ import annotations
-
 from typing import ClassVar, Final
 
 from pydantic import Field

@@ -1,7 +1,5 @@
 """Routes for the connections of clients. Pulsar has no equivalent."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.protocols.http.rest.models import Model

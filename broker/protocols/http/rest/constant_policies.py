@@ -3,8 +3,6 @@
 They return and accept that value. Writing any other fails with status 501.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, Literal, NamedTuple
 
 from broker.protocols.http.rest.fields import Intent, check_fields

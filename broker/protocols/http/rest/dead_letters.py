@@ -1,7 +1,5 @@
 """Routes that list dead letters and redrive (republish) them. Pulsar has no equivalent."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from pydantic import Field

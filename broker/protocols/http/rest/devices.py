@@ -1,7 +1,5 @@
 """Routes for MQTT sessions and retained messages. Pulsar has no equivalent."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from dataclasses import asdict
 from typing import Any, Final

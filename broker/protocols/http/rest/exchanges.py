@@ -1,7 +1,5 @@
 """Routes for exchanges, queues and bindings. Pulsar has no equivalent."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from dataclasses import asdict
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Rejects unknown or unsupported request fields, so that none is silently ignored."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from difflib import get_close_matches
 from enum import Enum

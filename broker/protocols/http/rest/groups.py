@@ -1,7 +1,5 @@
 """Routes for Kafka's consumer groups and share groups. Pulsar has no equivalent."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Final, Literal
 

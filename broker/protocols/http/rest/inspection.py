@@ -1,7 +1,5 @@
 """Routes that search and trace messages, and that diagnose problems. Pulsar has no equivalent."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from dataclasses import asdict
 from typing import Final

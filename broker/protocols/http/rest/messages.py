@@ -4,8 +4,6 @@ The payload is the response body, and the metadata are headers. Pulsar's Java cl
 header names in exactly this spelling.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Routes that publish, receive and acknowledge messages, with JSON or raw bodies."""
 
-from __future__ import annotations
-
 import binascii
 from base64 import b64decode, b64encode
 from functools import partial

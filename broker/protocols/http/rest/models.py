@@ -1,7 +1,5 @@
 """The request and response bodies, with Pulsar's field names."""
 
-from __future__ import annotations
-
 from functools import cache
 from itertools import permutations
 from typing import Annotated, ClassVar, Final, Literal, TypeVar

@@ -1,7 +1,5 @@
 """Routes that offload a topic, and the check of the store that Pulsar's policies may name."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final
 

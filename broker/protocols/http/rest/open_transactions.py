@@ -1,7 +1,5 @@
 """Routes for the open transactions of all protocols. Pulsar has no equivalent."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.protocols.http.rest.paging import ScopedQuery

@@ -1,7 +1,5 @@
 """Generates the OpenAPI document from the table of routes."""
 
-from __future__ import annotations
-
 import json
 from functools import cache
 from http import HTTPStatus

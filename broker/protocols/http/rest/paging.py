@@ -4,8 +4,6 @@ In Pulsar's lists the body stays a plain list, and the `Link` header points to t
 lists that span all brokers take a `PageQuery`, and have a `PageInfo` in their body.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """The parameters that can appear in route paths."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

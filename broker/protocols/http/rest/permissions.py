@@ -1,7 +1,5 @@
 """Routes for the permissions on namespaces and topics."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.protocols.http.rest.models import Grants, ListOf

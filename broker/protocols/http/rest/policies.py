@@ -1,7 +1,5 @@
 """Routes for cluster, namespace and topic policies, under Pulsar's names and Magnetar's."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Routes for brokers, bookies and topic lookup."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -4,8 +4,6 @@ In Pulsar's format, an inherited policy appears as None. The values are not vali
 `tenants.administration`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from http import HTTPStatus

@@ -4,8 +4,6 @@ Pulsar has a size quota and an age quota. Each quota has its own action, which i
 backlog exceeds the quota. Magnetar has the same two quotas, but they share one action.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

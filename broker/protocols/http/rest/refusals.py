@@ -1,7 +1,5 @@
 """Converts errors to HTTP responses with a status code and a reason."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Mapping, Sequence
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Encodes the SDK's dataclasses as responses, and describes them in the OpenAPI document."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import fields, is_dataclass
 from functools import cache

@@ -1,7 +1,5 @@
 """A REST route, the decorator that declares it, and the call that its handler receives."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus

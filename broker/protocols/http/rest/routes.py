@@ -1,7 +1,5 @@
 """The table of all REST routes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.protocols.http.rest import (

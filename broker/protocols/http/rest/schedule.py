@@ -1,7 +1,5 @@
 """Routes for delayed messages. Pulsar has no equivalent."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from pydantic import Field

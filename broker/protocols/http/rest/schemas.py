@@ -1,7 +1,5 @@
 """Pulsar's routes of the schema registry, and those that list and compare schemas."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final
 

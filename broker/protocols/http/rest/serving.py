@@ -1,7 +1,5 @@
 """Matches a request to its route, parses it, runs the handler and encodes the response."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Mapping

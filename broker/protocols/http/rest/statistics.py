@@ -1,7 +1,5 @@
 """Statistics in Pulsar's format. Fields that Magnetar does not measure are omitted."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

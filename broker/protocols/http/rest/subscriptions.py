@@ -1,7 +1,5 @@
 """Routes for subscriptions."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from aiohttp import web

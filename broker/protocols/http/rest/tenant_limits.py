@@ -1,7 +1,5 @@
 """Routes for the limits of a whole tenant. Pulsar has no equivalent."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Final
 

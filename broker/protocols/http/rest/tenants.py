@@ -1,7 +1,5 @@
 """Routes for tenants and namespaces."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final
 

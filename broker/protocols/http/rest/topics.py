@@ -1,7 +1,5 @@
 """Routes for topics and individual messages."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress

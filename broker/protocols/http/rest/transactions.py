@@ -1,7 +1,5 @@
 """Routes for the transactions of Pulsar's clients. They must precede the routes of topics."""
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 from broker.api.transactions import Status

@@ -1,7 +1,5 @@
 """Recognizes the paths of Pulsar features that Magnetar does not support."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

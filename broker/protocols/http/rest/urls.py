@@ -4,8 +4,6 @@ There is one URL per scheme, and it lists every broker that serves the scheme. T
 no broker does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Routes for the stored users of a tenant and of the cluster. Pulsar has no equivalent."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from pydantic import Field

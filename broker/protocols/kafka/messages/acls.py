@@ -1,7 +1,5 @@
 """The messages that describe, create and delete ACLs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The messages of connecting, logging in and finding brokers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated

@@ -1,7 +1,5 @@
 """The messages about the committed offsets of consumer groups."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated

@@ -1,7 +1,5 @@
 """The messages of groups whose partitions the coordinator assigns (`group.protocol=consumer`)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Annotated

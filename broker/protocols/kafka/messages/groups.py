@@ -1,7 +1,5 @@
 """The messages of the members of consumer groups, and of their administration."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated

@@ -1,7 +1,5 @@
 """The messages that describe producers and log directories, and list what has configs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated

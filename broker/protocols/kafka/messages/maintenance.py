@@ -1,7 +1,5 @@
 """The messages about replicas that Kafka's tools send."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated

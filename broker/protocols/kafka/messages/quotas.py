@@ -1,7 +1,5 @@
 """The messages that describe and change client quotas."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

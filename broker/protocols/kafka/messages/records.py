@@ -1,7 +1,5 @@
 """The messages that write, read and delete records."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated

@@ -1,7 +1,5 @@
 """The messages that administer topics and their configs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated

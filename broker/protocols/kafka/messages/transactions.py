@@ -1,7 +1,5 @@
 """The messages of transactional producers, and of the tools that inspect them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated

@@ -1,7 +1,5 @@
 """The gRPC calls about backups, and the one that carries the steps of a cut."""
 
-from __future__ import annotations
-
 from broker.access.context import acting_as
 from broker.api.requests import SYSTEM
 from broker.protocols.rpc.administration.peers import Peers

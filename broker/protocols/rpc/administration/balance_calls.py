@@ -1,7 +1,5 @@
 """The server and client sides of the gRPC calls that move topics between brokers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The gRPC handlers that import and export RabbitMQ's definitions."""
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The gRPC handlers for groups, and the client side of the calls that change their offsets."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """The server and client sides of the gRPC calls of `GroupInspection`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from broker.protocols.rpc.administration.serves import serves

@@ -1,7 +1,5 @@
 """The server and client sides of the gRPC calls for half messages."""
 
-from __future__ import annotations
-
 from broker.api.half_messages import Decide, Decision, HalfMessage, OverduePage
 from broker.protocols.rpc.administration.serves import serves
 from broker.service.administration import operations as ops

@@ -1,7 +1,5 @@
 """The server and client sides of the gRPC calls for searches, traces and diagnoses."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from itertools import chain

@@ -1,7 +1,5 @@
 """The server and client sides of the gRPC calls for operations on partitioned topics."""
 
-from __future__ import annotations
-
 from broker.api.requests import InitialPosition, Joining, SubscriptionKind
 from broker.protocols.rpc.administration.serves import serves
 from broker.service.administration import operations as ops

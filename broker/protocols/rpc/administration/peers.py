@@ -1,7 +1,5 @@
 """Forwards administration calls to other brokers over gRPC."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The server and client sides of the gRPC calls that list queues and unroutable messages."""
 
-from __future__ import annotations
-
 from broker.protocols.rpc.administration.serves import serves
 from broker.service.administration import operations as ops
 from broker.service.administration.operations import AdministrationApi

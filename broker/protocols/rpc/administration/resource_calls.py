@@ -1,7 +1,5 @@
 """The gRPC handlers behind `magnetar export` and `magnetar apply`."""
 
-from __future__ import annotations
-
 import json
 
 from broker.access.rules import Resource, namespace_resource

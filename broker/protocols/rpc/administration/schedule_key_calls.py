@@ -1,7 +1,5 @@
 """The server and client sides of the gRPC call in which partitions compare schedule keys."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from broker.api.schedule_keys import Newest

@@ -1,7 +1,5 @@
 """The gRPC handlers for the schema registry."""
 
-from __future__ import annotations
-
 from broker.api.requests import NotPermitted
 from broker.protocols.rpc.administration.serves import serves
 from broker.schemas.files import SchemaFile

@@ -1,7 +1,5 @@
 """Says which operation a gRPC handler serves."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

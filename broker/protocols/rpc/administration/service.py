@@ -1,7 +1,5 @@
 """The gRPC service `Admin`, which parses requests and returns errors inside the replies."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, MutableMapping, MutableSequence
 from copy import deepcopy

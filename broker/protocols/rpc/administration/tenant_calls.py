@@ -1,7 +1,5 @@
 """The gRPC handlers for tenants, namespaces, policies, brokers, bookies and events."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from broker.protocols.rpc.administration.serves import serves

@@ -1,7 +1,5 @@
 """The gRPC handlers for topics, subscriptions, messages and delayed messages."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from broker.protocols.rpc.administration.serves import serves

@@ -1,7 +1,5 @@
 """The gRPC calls that list and abort transactions, and the one that carries their steps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from broker.api.transactions import ProducerEpoch, Status, TransactionInfo

@@ -1,7 +1,5 @@
 """The gRPC handlers for ledgers that are missing from restored metadata."""
 
-from __future__ import annotations
-
 from broker.protocols.rpc.administration.serves import serves
 from broker.service.administration import operations as ops
 from broker.service.administration.operations import AdministrationApi

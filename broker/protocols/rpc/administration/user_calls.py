@@ -1,7 +1,5 @@
 """The gRPC handlers for stored users."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from contextlib import suppress
 from typing import Final

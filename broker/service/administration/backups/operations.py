@@ -1,7 +1,5 @@
 """Starts, shows and cancels backups, and restores topics. Any broker can run these operations."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 from broker.access.context import require_principal

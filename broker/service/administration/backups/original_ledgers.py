@@ -4,8 +4,6 @@ The original may still run and delete them, and their ledger ids may be in use h
 is in this cluster's folder, and has a new id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

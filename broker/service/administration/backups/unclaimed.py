@@ -4,8 +4,6 @@ An operator lists these ledgers, and either turns them into a new topic or delet
 They include the objects of a restored cluster's original that have more than the backup (O10).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterable, Callable, Coroutine, Mapping, Sequence

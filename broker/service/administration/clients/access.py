@@ -1,7 +1,5 @@
 """Revokes tokens, lists the requests that any broker has refused, and explains permissions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Lists and closes the connections in the registers of all brokers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import asdict, dataclass, replace
 from itertools import chain

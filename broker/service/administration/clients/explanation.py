@@ -1,7 +1,5 @@
 """Says whether a user may do something, from the decisions that real requests get."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

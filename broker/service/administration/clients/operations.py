@@ -1,7 +1,5 @@
 """The operations on users and their rights. `tenants` stores and validates them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from broker.access.rules import Resource

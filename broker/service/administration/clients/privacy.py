@@ -3,8 +3,6 @@
 The tags of skipped messages are hidden too, unless they only respell a tag of the filter.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from broker.access.context import require_principal

@@ -1,7 +1,5 @@
 """Translates between a question about access and the checks that a real request passes."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource

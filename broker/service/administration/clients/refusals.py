@@ -1,7 +1,5 @@
 """Describes this broker's refusals, and selects those that still keep a client from working."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Lists stored users and the roles that permissions name, and collects the permissions of one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence

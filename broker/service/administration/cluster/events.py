@@ -1,7 +1,5 @@
 """Lists the cluster's history of events."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

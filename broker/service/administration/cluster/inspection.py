@@ -1,7 +1,5 @@
 """The read-only calls between brokers that serve searches, traces, diagnoses and the console."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """Implements `Inspection` for this broker."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import AsyncIterator, Collection, Iterable

@@ -1,7 +1,5 @@
 """The operations on the cluster's brokers and bookies."""
 
-from __future__ import annotations
-
 from broker.cluster.balance.balancer import Balancer
 from broker.service.administration.operation import changes, reads
 from magnetar.admin.values import BrokerLoad

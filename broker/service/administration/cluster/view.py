@@ -1,7 +1,5 @@
 """Combines the reports of all brokers with the metadata, for the console and for diagnoses."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Collection

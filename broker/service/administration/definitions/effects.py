@@ -1,7 +1,5 @@
 """Describes what an import does to the messages and the roles that exist already."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Writes the definitions of namespaces in RabbitMQ's format, on behalf of the current principal."""
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

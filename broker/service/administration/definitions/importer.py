@@ -1,7 +1,5 @@
 """Imports a document of definitions on behalf of the current principal."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Checks definitions against the cluster, and lists the changes that they need."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Converts the definitions that RabbitMQ exports, and lists what it leaves out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from shlex import quote

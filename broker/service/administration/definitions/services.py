@@ -1,7 +1,5 @@
 """The parts of a broker that imports and exports use."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """What RabbitMQ's definitions become, and the names of virtual hosts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Final
 

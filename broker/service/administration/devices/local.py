@@ -1,7 +1,5 @@
 """The MQTT sessions and retained messages of this broker's topics."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Merges the brokers' lists of MQTT sessions, and sends the other calls to the topic's owner."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from broker.access.context import require_principal

@@ -1,7 +1,5 @@
 """Finds the permissions that are stored without their copies, or that two users share."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

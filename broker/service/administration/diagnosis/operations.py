@@ -1,7 +1,5 @@
 """Collects the state of the cluster, and applies the rules of `broker.service.doctor` to it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress

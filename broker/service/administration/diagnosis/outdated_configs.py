@@ -1,7 +1,5 @@
 """Finds the topics whose Kafka configs an older release stored without setting their policies."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Checks this broker's object store for a diagnosis."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

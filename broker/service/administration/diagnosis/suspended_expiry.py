@@ -1,7 +1,5 @@
 """Finds where the policy `expiry_suspended` is set, for a diagnosis."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from broker.access.context import require_principal

@@ -1,7 +1,5 @@
 """Names the places that an erasure does not reach, and that may have deleted messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final

@@ -4,8 +4,6 @@ The list of a topic's dead-letter topics is deleted with it. So they are recogni
 by another topic that names them, or by the producer of their oldest message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final, NamedTuple
 

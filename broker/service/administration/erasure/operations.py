@@ -1,7 +1,5 @@
 """Starts erasures, which can take hours, and reports their outcomes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Finishes the deletions that brokers have begun, which bookies cannot know about."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 

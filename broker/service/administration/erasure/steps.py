@@ -9,8 +9,6 @@ It covers all that was deleted before it began. Nothing records which ledgers a 
 so it cannot be limited to one topic.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final

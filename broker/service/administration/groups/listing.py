@@ -1,7 +1,5 @@
 """Joins what the coordinators and the partitions of all brokers report about groups."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

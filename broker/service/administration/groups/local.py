@@ -1,7 +1,5 @@
 """Implements `GroupInspection` for this broker."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

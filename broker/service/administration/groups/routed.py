@@ -1,7 +1,5 @@
 """Describes, resets and deletes one group. Each call runs at the broker of its coordinator."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Checks and deletes the subscriptions of a share group, for the Kafka port and the admin API."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace

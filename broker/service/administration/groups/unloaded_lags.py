@@ -4,8 +4,6 @@ A partition's record lists only its largest backlogs, and release 0.3.0 wrote no
 other lags follow from the positions in the partition's state ledger.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

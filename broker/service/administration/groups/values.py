@@ -1,7 +1,5 @@
 """The read-only calls between brokers about groups, and their results."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """The operation that moves dead letters back."""
 
-from __future__ import annotations
-
 from broker.access.context import require_principal
 from broker.access.rules import Resource
 from broker.api.requests import RedriveProgress, RedriveRequest

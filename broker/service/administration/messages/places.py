@@ -1,7 +1,5 @@
 """Converts message ids and positions between the SDK's types and the broker's types."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from broker.api.requests import InitialPosition, MessagePosition

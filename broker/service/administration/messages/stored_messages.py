@@ -1,7 +1,5 @@
 """Reads stored messages without consuming them: by id, or from a subscription's backlog."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 

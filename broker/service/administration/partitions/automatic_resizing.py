@@ -1,7 +1,5 @@
 """Makes the resizes that the leader has decided, and tells `doctor` what prevents one."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from typing import Final

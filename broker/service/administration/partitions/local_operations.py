@@ -3,8 +3,6 @@
 The part has two steps, prepare and apply. `partitioned_operations` coordinates the partitions.
 """
 
-from __future__ import annotations
-
 import asyncio
 from weakref import WeakValueDictionary
 

@@ -3,8 +3,6 @@
 The coordinating broker exchanges them with the owner of each partition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum

@@ -11,8 +11,6 @@ A committed operation is always finished. If its coordinator crashes, another br
 positions are fixed, so finishing late does not affect messages that were published meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

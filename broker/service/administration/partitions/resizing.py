@@ -10,8 +10,6 @@ A removal seals the last partitions while they are empty, lowers the topic's cou
 (Z5).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

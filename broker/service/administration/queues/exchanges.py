@@ -3,8 +3,6 @@
 Unlike AMQP, it refuses unknown arguments and the removal of what does not exist, which are typos.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections import Counter

@@ -4,8 +4,6 @@ A queue is declared at one broker and counted at another, so the caller's broker
 each topology with a few numbers per queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import fields, replace

@@ -1,7 +1,5 @@
 """What this broker knows about queues and exchanges. It loads no topic."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Reads the exchanges, queues and bindings of namespaces without loading their internal topics."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Collects the figures of queues from their owners, and from the records of unloaded topics."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Plans users, grants, ACLs and pattern permissions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """Collects the plan for one part of a document."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Describes resources as sections of the document of `magnetar export`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, fields, replace

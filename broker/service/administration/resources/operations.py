@@ -1,7 +1,5 @@
 """The operations behind `magnetar export` and `magnetar apply`. Neither changes anything."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence, Sized
 
 from broker.access.rules import Resource

@@ -1,7 +1,5 @@
 """Plans the changes of the cluster, a tenant or a namespace."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import asdict
 

@@ -1,7 +1,5 @@
 """Checks policy changes, and orders them so that no state in between discards more messages."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """What exports and plans read from."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from broker.access.context import require_principal

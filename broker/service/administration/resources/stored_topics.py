@@ -1,7 +1,5 @@
 """Reads topics and their subscriptions without loading them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Final

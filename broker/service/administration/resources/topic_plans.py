@@ -1,7 +1,5 @@
 """Plans topics, their policies and their subscriptions."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from broker.access.rules import Resource

@@ -1,7 +1,5 @@
 """Asks all partitions of a topic about schedule keys, including those that drain (N4)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from broker.access.context import acting_as

@@ -1,7 +1,5 @@
 """Administration of delayed messages in the topics that this broker owns."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from broker.api.schedule_keys import Newest

@@ -1,7 +1,5 @@
 """Routes operations on delayed messages to the topic's owner."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Sequence
 
 from broker.api.schedule_keys import Newest

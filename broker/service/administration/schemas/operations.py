@@ -3,8 +3,6 @@
 Everything is in the metadata, so no other broker is asked and no topic is loaded.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The operations on the subjects of Confluent's schema registry."""
 
-from __future__ import annotations
-
 from broker.access.rules import Resource
 from broker.schemas.confluent import changes as stored
 from broker.schemas.confluent.names import resource_of, topic_of

@@ -1,7 +1,5 @@
 """Decides whether a message meets the conditions of a search."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from typing import Final

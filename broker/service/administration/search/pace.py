@@ -1,7 +1,5 @@
 """Pauses the searches of a broker, so that together they use only a share of its time."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from magnetar.runtime.clock import Clock

@@ -1,7 +1,5 @@
 """The state of a search between two calls. Its size does not grow with the partitions."""
 
-from __future__ import annotations
-
 import json
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from dataclasses import astuple, dataclass

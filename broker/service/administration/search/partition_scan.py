@@ -4,8 +4,6 @@ The delayed messages are searched before the end of the log is fixed. A message 
 meanwhile is therefore found at least once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import nullcontext
 from dataclasses import replace

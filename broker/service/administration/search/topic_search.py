@@ -1,7 +1,5 @@
 """Searches all partitions of a topic in turn, and then the dead letters of its subscriptions."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable
 from contextlib import suppress

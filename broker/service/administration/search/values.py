@@ -1,7 +1,5 @@
 """The requests and responses of a search, between the broker that was asked and an owner."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from magnetar.admin.topic_values import StoredMessage

@@ -1,7 +1,5 @@
 """Finds the users that would stop working when a namespace fails over."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from broker.peers.directory import PeerDirectory

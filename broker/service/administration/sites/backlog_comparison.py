@@ -1,7 +1,5 @@
 """Finds the subscriptions that would lose part of their backlog in a cluster failover."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from magnetar.admin.topic_values import TopicStats

@@ -7,8 +7,6 @@ activates the target. A forced failover only activates the target.
 The state is stored in two namespace policies, so any broker of any cluster can run the next step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 A peer returns a page of topics for each call.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from typing import Final

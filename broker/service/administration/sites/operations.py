@@ -1,7 +1,5 @@
 """The operations on this cluster's name and its peers. `tenants` stores and validates them."""
 
-from __future__ import annotations
-
 from broker.service.administration.operation import changes, reads
 from tenants.clusters import ClusterAdministration
 

@@ -1,7 +1,5 @@
 """Finds, after a forced failover, the running cluster that has most messages of a lost one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Authorizes each tenant, namespace and topic in a batch of settings from a peer cluster."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from broker.access.context import require_principal

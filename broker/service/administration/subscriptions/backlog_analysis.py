@@ -1,7 +1,5 @@
 """Reads a backlog, and counts the messages that the subscription's filter accepts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

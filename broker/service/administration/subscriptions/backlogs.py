@@ -1,7 +1,5 @@
 """Lists the subscriptions, queues and groups of all topics by lag, without loading any topic."""
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Sequence

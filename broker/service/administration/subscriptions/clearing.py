@@ -3,8 +3,6 @@
 The limits are chosen first and applied later, so that a retry drops nothing that is newer.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from broker.topic.state.passed import Cause

@@ -1,7 +1,5 @@
 """Counts what a change of one subscription's backlog would discard, without making it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from broker.service.administration.messages.places import place_of

@@ -1,7 +1,5 @@
 """Administration of subscriptions in the topics that this broker owns."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple

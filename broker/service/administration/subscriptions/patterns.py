@@ -3,8 +3,6 @@
 A pattern subscription consumes all topics whose names match a pattern.
 """
 
-from __future__ import annotations
-
 from broker.service.administration.operation import changes
 from broker.service.administration.topics.listing import split_namespace
 from magnetar.errors import NotFound, ResourceNotFound

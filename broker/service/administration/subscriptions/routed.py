@@ -1,7 +1,5 @@
 """Routes subscription operations to the topic's owner."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Creates and changes the subscriptions of partitioned topics, for all partitions at once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Changes the limits of tenants, and reports how much of them is used."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from broker.access.context import require_principal

@@ -1,7 +1,5 @@
 """Creates a namespace together with its settings, each of which needs its own permission."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace

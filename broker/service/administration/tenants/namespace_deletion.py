@@ -1,7 +1,5 @@
 """Deletes a namespace together with its internal topics."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from broker.access.context import require_principal

@@ -1,7 +1,5 @@
 """The operations on tenants, namespaces and policies. `tenants` stores and validates them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The topic operations that use only the metadata store, and so can run on any broker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

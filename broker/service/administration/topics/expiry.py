@@ -4,8 +4,6 @@ A topic is deleted only while it is unloaded, by a compare-and-set that fails if
 it. A subscription of a partitioned topic expires in an operation that any new consumer cancels.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Pagination of a namespace's topic list."""
 
-from __future__ import annotations
-
 import fnmatch
 import re
 from collections.abc import Iterable

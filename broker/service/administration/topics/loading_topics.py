@@ -1,7 +1,5 @@
 """Finds the topics that a list would miss, because they are neither loaded nor unloaded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

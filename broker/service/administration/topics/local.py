@@ -1,7 +1,5 @@
 """Administration of the topics that this broker owns. Unowned topics are loaded on demand."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 

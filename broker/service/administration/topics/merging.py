@@ -1,7 +1,5 @@
 """Sums the statistics of partitions, and of the members of a broadcast group."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Final

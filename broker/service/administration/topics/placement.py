@@ -1,7 +1,5 @@
 """Finds the bookies that store each fragment of a topic's ledgers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import zip_longest

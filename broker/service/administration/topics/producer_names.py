@@ -1,7 +1,5 @@
 """Counts and forgets the producer names that clients have chosen and no longer use."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from broker.topic.forwarding.forward_queue import is_forwarding

@@ -1,7 +1,5 @@
 """The topic operations that any broker accepts and routes to the topic's owner."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Collects the statistics of a topic and its subscriptions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from broker.api.requests import SubscriptionKind

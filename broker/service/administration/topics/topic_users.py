@@ -4,8 +4,6 @@ A subscription names its dead-letter topic, a share group keeps its position in 
 a member of a consumer group may have paused. Only the other side knows of such a use.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Awaitable, Callable

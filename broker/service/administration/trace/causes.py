@@ -1,7 +1,5 @@
 """The state and the explanation that a trace shows for a message that a consumer has passed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -3,8 +3,6 @@
 The copies share no id. Each is found by its key, payload and properties, near the message's time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import Final

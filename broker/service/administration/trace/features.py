@@ -1,7 +1,5 @@
 """Traces a message to the groups and MQTT sessions of a topic, and finds its possible copies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Traces a message in a topic that this broker owns, from the state that dispatch keeps anyway."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Traces a message at its owner, and adds its copies in dead-letter topics and queues."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

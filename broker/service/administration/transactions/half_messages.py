@@ -1,7 +1,5 @@
 """Carries the requests for half messages to the owners of their partitions."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from broker.access.context import acting_as

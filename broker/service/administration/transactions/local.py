@@ -1,7 +1,5 @@
 """Finds the open transactions and half messages of this broker's topics, without loading any."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Lists the open transactions of all brokers, and aborts one for an operator."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Final, cast
 

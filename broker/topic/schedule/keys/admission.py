@@ -4,8 +4,6 @@ Records are written in the order of their batches, so later batches wait behind 
 only for a read of the sorted runs, or for a write that concerns one of its keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

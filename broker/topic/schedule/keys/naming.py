@@ -1,7 +1,5 @@
 """Reads and checks the schedule keys of a batch, and makes the versions that order them."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds a delayed message by its schedule key."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 

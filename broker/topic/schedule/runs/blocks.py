@@ -19,8 +19,6 @@ The blocks are sorted by kind, and the kind decides what follows:
 5. Footer (kind 4): the last entry of every run. See `Footer`.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from array import array

@@ -1,7 +1,5 @@
 """Builds the blocks of a sorted run: messages, tombstones, then the indexes by id and by key."""
 
-from __future__ import annotations
-
 from array import array
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A reference to a scheduled message inside an entry."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from magnetar.entry import EntryView, SchedulePlace

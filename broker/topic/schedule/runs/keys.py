@@ -1,7 +1,5 @@
 """The index by schedule key, which maps the hash of a key to the newest message with that key."""
 
-from __future__ import annotations
-
 import struct
 from array import array
 from bisect import bisect_left, bisect_right

@@ -1,7 +1,5 @@
 """Reads sorted runs from the bookies, and finds delayed messages by id, key or due time."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Callable, Iterable, Sequence

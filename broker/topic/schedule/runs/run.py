@@ -4,8 +4,6 @@ A cursor does no I/O. It reports which blocks it needs, and the caller loads tho
 cursor drops each block after use.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Reads several sorted runs as one sorted stream, to merge them."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import AsyncIterator, Sequence
 

@@ -1,7 +1,5 @@
 """`magnetar admin access`."""
 
-from __future__ import annotations
-
 import json
 from base64 import urlsafe_b64decode
 from dataclasses import asdict

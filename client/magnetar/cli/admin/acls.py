@@ -1,7 +1,5 @@
 """`magnetar admin acls`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Options and helpers that the `magnetar admin` commands share."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

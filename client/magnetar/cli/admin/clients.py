@@ -1,7 +1,5 @@
 """Shows who the producers and consumers in a topic's statistics are."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from magnetar.admin.connection_values import ClientInfo, ConnectionList

@@ -1,7 +1,5 @@
 """`magnetar admin clusters`."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import typer

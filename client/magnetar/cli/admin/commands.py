@@ -1,7 +1,5 @@
 """All commands under `magnetar admin`."""
 
-from __future__ import annotations
-
 import typer
 
 from magnetar.cli.admin import (

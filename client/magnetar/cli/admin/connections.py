@@ -1,7 +1,5 @@
 """`magnetar admin connections`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Annotated

@@ -1,7 +1,5 @@
 """`magnetar admin devices`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated
 
 import typer

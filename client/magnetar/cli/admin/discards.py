@@ -3,8 +3,6 @@
 A count that fails does not stop the command, which may be the remedy for a damaged topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """`magnetar admin events`."""
 
-from __future__ import annotations
-
 import typer
 
 from magnetar.cli.admin.arguments import administration

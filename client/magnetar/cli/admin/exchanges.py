@@ -1,7 +1,5 @@
 """`magnetar admin exchanges`."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Annotated
 

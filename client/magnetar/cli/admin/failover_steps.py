@@ -1,7 +1,5 @@
 """Repeats the steps of a failover, and says how to go on if it does not end."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -1,7 +1,5 @@
 """The `magnetar admin` group, which is loaded lazily so that other commands start faster."""
 
-from __future__ import annotations
-
 from collections.abc import MutableMapping
 from typing import Any, ClassVar
 

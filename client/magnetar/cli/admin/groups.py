@@ -1,7 +1,5 @@
 """`magnetar admin groups`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Final
 

@@ -1,7 +1,5 @@
 """Formats the lag of a subscription, queue or group for tables and records."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING
 

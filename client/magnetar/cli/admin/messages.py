@@ -1,7 +1,5 @@
 """`magnetar admin messages`, and the text format of a message."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated

@@ -1,7 +1,5 @@
 """Tells a user who lists the default namespace that others have topics."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice

@@ -1,7 +1,5 @@
 """The options of the commands that list one page, and the note below such a page."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """`magnetar admin permissions`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """`magnetar admin policies`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The brokers decide which changes can, with the plan that they make for `magnetar apply`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Finds the messages that new limits of queues, or the deletion of an exchange, discard."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import replace

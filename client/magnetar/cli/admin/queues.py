@@ -1,7 +1,5 @@
 """`magnetar admin queues`."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Annotated
 

@@ -1,7 +1,5 @@
 """Reads a schema's file, and the files that a .proto file imports."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path, PurePosixPath
 from typing import Final

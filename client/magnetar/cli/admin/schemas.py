@@ -1,7 +1,5 @@
 """`magnetar admin schemas`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Annotated

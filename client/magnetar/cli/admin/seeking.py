@@ -1,7 +1,5 @@
 """Moves a subscription, and describes what that does to its backlog."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -1,7 +1,5 @@
 """`magnetar admin subscriptions`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Annotated

@@ -1,7 +1,5 @@
 """Prints the statistics of topics and subscriptions as text."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

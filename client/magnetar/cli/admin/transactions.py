@@ -1,7 +1,5 @@
 """`magnetar admin transactions`."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """Reads the users in an export, a users file, or a file of Mosquitto or RabbitMQ."""
 
-from __future__ import annotations
-
 import unicodedata
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`magnetar admin users`."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict

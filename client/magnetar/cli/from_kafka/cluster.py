@@ -1,7 +1,5 @@
 """The calls to Kafka or to Magnetar's Kafka port, with confluent-kafka."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager

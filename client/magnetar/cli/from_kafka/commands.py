@@ -1,7 +1,5 @@
 """`magnetar from-kafka prepare`, `check` and `finish`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

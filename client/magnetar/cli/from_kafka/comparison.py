@@ -5,8 +5,6 @@ Each is matched with the earliest equal one. Among equal records, a translated o
 be too low, but not too high.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

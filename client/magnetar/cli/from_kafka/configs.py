@@ -1,7 +1,5 @@
 """A topic's configs during the copy and after it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

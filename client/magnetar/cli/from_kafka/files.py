@@ -1,7 +1,5 @@
 """Reads the settings of a client, and keeps the progress of the comparison between commands."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What each command checks and changes. Nothing is written to Kafka."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial

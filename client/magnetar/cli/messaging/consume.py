@@ -1,7 +1,5 @@
 """`magnetar consume`, which prints one message per line on stdout."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
 

@@ -1,7 +1,5 @@
 """`magnetar dlq`, which inspects dead letters and moves them back to their original topics."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from shlex import join

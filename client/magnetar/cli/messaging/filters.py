@@ -1,7 +1,5 @@
 """Warns about likely mistakes in `--filter` and `--tags`."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

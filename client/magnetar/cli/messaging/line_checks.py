@@ -1,7 +1,5 @@
 """Warns if sending a file as one message per line is probably a mistake."""
 
-from __future__ import annotations
-
 import typer
 
 from magnetar.cli.printing import counted

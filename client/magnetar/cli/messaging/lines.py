@@ -4,8 +4,6 @@ Lines may end with CRLF. A file is converted to UTF-8 only if a byte-order mark 
 its encoding.
 """
 
-from __future__ import annotations
-
 import codecs
 import select
 import sys

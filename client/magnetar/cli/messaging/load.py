@@ -5,8 +5,6 @@ Each payload starts with its intended send time. Publish latency and end-to-end 
 measured from that time, so they include any delay in the sender.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

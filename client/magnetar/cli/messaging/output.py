@@ -8,8 +8,6 @@ pipe of that size as writable only when it is empty. A writable pipe thus means 
 line has been read.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import stat

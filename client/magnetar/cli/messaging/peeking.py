@@ -1,7 +1,5 @@
 """Peeks at any number of messages, a page at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 

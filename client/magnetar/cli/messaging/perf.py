@@ -4,8 +4,6 @@ A message's latency is measured from the time when it was scheduled to be sent. 
 the sender, that delay counts as latency. This avoids coordinated omission.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """`magnetar produce`, which publishes lines or files as messages."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """`magnetar pull`, which prints the available messages and exits."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated
 
 import typer

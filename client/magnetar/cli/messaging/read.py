@@ -1,7 +1,5 @@
 """`magnetar read`, which prints a topic's messages from any position without a subscription."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Annotated

@@ -1,7 +1,5 @@
 """Prints received messages as lines of text, lines of JSON, or YAML documents."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Sequence

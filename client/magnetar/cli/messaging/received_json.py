@@ -1,7 +1,5 @@
 """Formats a received message as a line of JSON, without building a dict of its fields."""
 
-from __future__ import annotations
-
 import json
 from json.encoder import encode_basestring_ascii as _quoted
 

@@ -1,7 +1,5 @@
 """`magnetar request`, which sends a request to a topic and prints the reply."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """`magnetar search`, which prints the messages of a topic that meet some conditions."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Queues the messages of `magnetar produce`, and reports which were stored."""
 
-from __future__ import annotations
-
 import shlex
 from collections import deque
 from itertools import islice

@@ -1,7 +1,5 @@
 """The subscription options of `consume` and `pull`."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated
 

@@ -1,7 +1,5 @@
 """`magnetar trace`, which shows what has happened to one message."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated
 
 import typer

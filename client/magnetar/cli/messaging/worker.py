@@ -1,7 +1,5 @@
 """`magnetar worker`, which runs the handlers of an `App`."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """`magnetar doctor`, which says what is wrong with a cluster and how to fix it."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from typing import Annotated

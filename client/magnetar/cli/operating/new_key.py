@@ -1,7 +1,5 @@
 """Generates the keys for `magnetar token create-key`."""
 
-from __future__ import annotations
-
 import secrets
 from typing import Any
 

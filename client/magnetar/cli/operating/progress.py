@@ -1,7 +1,5 @@
 """Shows the progress of a long command on stderr."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import time

@@ -1,7 +1,5 @@
 """`magnetar token`, which creates keys and tokens without a cluster."""
 
-from __future__ import annotations
-
 import secrets
 import sys
 import time

@@ -1,7 +1,5 @@
 """Rejoins the words that bash splits at `:` and `=` for completion, as in a service URL."""
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads and writes the files of RabbitMQ's definitions."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any, Final

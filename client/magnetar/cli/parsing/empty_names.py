@@ -3,8 +3,6 @@
 An unset shell variable gives one. It would count as a missing option, which often means "all".
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Checks the values of `--allowed-host`."""
 
-from __future__ import annotations
-
 import re
 
 import typer

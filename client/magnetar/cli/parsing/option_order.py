@@ -4,8 +4,6 @@ The parser accepts `--url` only after the command, and options such as `--contex
 This module moves them there before the parser runs.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Any, NamedTuple

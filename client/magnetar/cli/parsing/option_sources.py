@@ -1,7 +1,5 @@
 """Finds out whether an option was set on the command line, in the environment or in a file."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Parses positions in a topic."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The file has one table per command, which holds that command's options. The tabl
 command may also hold the settings that `magnetar config show` lists.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from difflib import get_close_matches

@@ -1,7 +1,5 @@
 """Parses AMQP's arguments and headers, which are given as `NAME=VALUE`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Parses points in time and ages. `magnetar.quantity` parses durations."""
 
-from __future__ import annotations
-
 import re
 import time
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Parses options whose names end in a unit, so that `--wait-ms 500` and `--wait-ms 5s` work."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Accepts other spellings of options, commands and choices, such as `KeyShared` or `key_shared`."""
 
-from __future__ import annotations
-
 import re
 
 _WORD_BOUNDARY = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")

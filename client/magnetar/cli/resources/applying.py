@@ -1,7 +1,5 @@
 """Makes the admin calls of a plan, and records the outcome of each."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

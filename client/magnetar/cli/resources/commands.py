@@ -1,7 +1,5 @@
 """The commands `magnetar export` and `magnetar apply`."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """Gets an export or a plan from the brokers, in calls of a bounded size."""
 
-from __future__ import annotations
-
 import json
 import unicodedata
 from collections import Counter

@@ -3,8 +3,6 @@
 Scalars are read as text, so that names such as `no` and `007` keep their spelling.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple

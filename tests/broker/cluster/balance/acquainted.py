@@ -1,7 +1,5 @@
 """Brokers that know each other, so that topics can move between them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from broker.cluster.balance.peer import Peer

@@ -1,7 +1,5 @@
 """The leader's choice of which topics to move, and when."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import replace
 from random import Random

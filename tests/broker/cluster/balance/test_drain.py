@@ -1,7 +1,5 @@
 """Draining and stopping brokers, as clients and operators see it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import aiohttp

@@ -1,7 +1,5 @@
 """After a hand-off, a topic's last ledger is open and empty until the next publish."""
 
-from __future__ import annotations
-
 from broker.topic.topic import Topic
 from magnetar.ids import LedgerId
 from tests.broker.cluster.balance.acquainted import pair

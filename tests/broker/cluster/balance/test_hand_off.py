@@ -1,7 +1,5 @@
 """Hand-offs between broker cores, which call each other directly."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import patch
 

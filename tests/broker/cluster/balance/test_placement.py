@@ -1,7 +1,5 @@
 """The brokers that may serve a namespace."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

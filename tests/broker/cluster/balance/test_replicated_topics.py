@@ -1,7 +1,5 @@
 """A replicated topic has work without any client, so it moves like a topic in use."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

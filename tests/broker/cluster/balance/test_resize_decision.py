@@ -1,7 +1,5 @@
 """The leader's choice of resizes, against a model of brokers that follows them."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field

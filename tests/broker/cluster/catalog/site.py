@@ -1,7 +1,5 @@
 """A cluster for tests of the subscriptions of plain and partitioned topics."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 

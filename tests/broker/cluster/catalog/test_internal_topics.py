@@ -1,7 +1,5 @@
 """Internal topics are left out of lists and refuse changes, through every protocol."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Partitioned topics at the broker: creation, growth, partitions by use, listing, deletion."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A limit on topics is exact at one broker, and rarely needs a count."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Topics that are terminated, truncated and deleted, also by owners that die meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Patterns over topic names: their matches, and the limits on their cost."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.topic_pattern import MAX_PATTERN_BYTES, TopicPattern

@@ -1,7 +1,5 @@
 """A subscription of a partitioned topic acts as one object, and reconnects do not change it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Topic watches by pattern and by name, at the core and over gRPC."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

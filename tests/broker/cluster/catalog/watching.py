@@ -1,7 +1,5 @@
 """A watcher of the topics of a namespace."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The work that a client and a broker do when the owner of many topics dies."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from functools import partial

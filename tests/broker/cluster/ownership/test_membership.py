@@ -1,7 +1,5 @@
 """A broker id belongs to one broker, across restarts and despite others that claim it."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Non-persistent topics through the SDK, over gRPC, while brokers die."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from itertools import chain

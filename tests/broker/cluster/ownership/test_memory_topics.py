@@ -1,7 +1,5 @@
 """Non-persistent topics: everything in one broker's memory, and nothing anywhere else."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

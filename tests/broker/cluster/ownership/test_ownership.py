@@ -1,7 +1,5 @@
 """Topic ownership while brokers join, leave, fall silent or lose their session."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A broker loads an unloaded topic when its scheduled messages become due."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.settings import BrokerLimits

@@ -1,7 +1,5 @@
 """The topics of a dead broker share a probe and a delegation, and are loaded in waves."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Unused topics are loaded for maintenance only when some is due."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

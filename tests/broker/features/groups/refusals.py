@@ -1,7 +1,5 @@
 """The reason for which a group refuses a request."""
 
-from __future__ import annotations
-
 from broker.features.groups.api import GroupError, Problem
 
 

@@ -1,7 +1,5 @@
 """Why groups rebalance, and when that is a problem."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The rules of groups whose partitions the coordinator assigns."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

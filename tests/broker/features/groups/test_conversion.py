@@ -1,7 +1,5 @@
 """A running group changes its protocol in both directions (K9)."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections import Counter

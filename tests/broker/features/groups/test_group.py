@@ -1,7 +1,5 @@
 """The rules of joining, rebalancing and leaving."""
 
-from __future__ import annotations
-
 import math
 from itertools import count
 

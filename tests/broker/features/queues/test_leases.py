@@ -1,7 +1,5 @@
 """The writes that a coordinator needs before it confirms a change (Q2)."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

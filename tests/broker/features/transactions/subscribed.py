@@ -1,7 +1,5 @@
 """Subscribers with messages to acknowledge in a transaction."""
 
-from __future__ import annotations
-
 from tests.broker.features.transactions.conftest import publish
 from tests.broker.world import Subscriber, positions_of
 

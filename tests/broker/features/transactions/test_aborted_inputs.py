@@ -1,7 +1,5 @@
 """Cumulative acknowledgements after an abort, from clients that keep their prefetched messages."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """Acknowledgements that take effect with their transaction."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

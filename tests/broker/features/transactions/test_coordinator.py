@@ -1,7 +1,5 @@
 """Decisions, timeouts, and coordinators that fail."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """An operator's abort at the coordinator."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

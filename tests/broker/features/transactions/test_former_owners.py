@@ -1,7 +1,5 @@
 """Only a topic's true owner answers and confirms, and only what is durable (X3, X4)."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """What consumers, readers and tools see of the messages of transactions."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.requests import SYSTEM, InitialPosition, MessagePosition, SubscriptionKind

@@ -1,7 +1,5 @@
 """The time to live begins when no transaction hides a message any more."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

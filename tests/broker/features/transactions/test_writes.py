@@ -1,7 +1,5 @@
 """How many syncs a transaction waits for, and which writes may overlap (X1, X3)."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Fixtures with AMQP brokers that a test starts and stops."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

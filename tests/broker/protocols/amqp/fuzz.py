@@ -3,8 +3,6 @@
 A connection may be closed, but no request may fail unexpectedly, and others must go on working.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from random import Random

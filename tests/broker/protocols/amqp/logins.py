@@ -1,7 +1,5 @@
 """AMQP connections with the token of a role."""
 
-from __future__ import annotations
-
 from tests.broker.access.guarded import KEY
 from tests.broker.protocols.amqp.raw import connected
 

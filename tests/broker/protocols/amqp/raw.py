@@ -1,7 +1,5 @@
 """An asynchronous client with one channel, built on the handler's own codec."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """A consumer of a queue that refuses chosen deliveries."""
 
-from __future__ import annotations
-
 import asyncio
 
 BODIES = [b"a", b"b", b"c", b"d"]

@@ -1,7 +1,5 @@
 """The work for acknowledgements that wait for the same write."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import patch
 

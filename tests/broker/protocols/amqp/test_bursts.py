@@ -1,7 +1,5 @@
 """Messages that arrive together have the same outcomes as those that arrive one by one."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.features.queues.routing.message import Message, properties_of

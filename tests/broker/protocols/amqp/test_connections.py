@@ -1,7 +1,5 @@
 """The codec, and connections that misbehave or have to wait."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

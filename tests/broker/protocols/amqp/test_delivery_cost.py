@@ -1,7 +1,5 @@
 """Guards the cost of a queue's deliveries by counting Python calls and entries."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

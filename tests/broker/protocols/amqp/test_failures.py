@@ -1,7 +1,5 @@
 """Queues and bindings while their owners move or die, and together with the SDK's operations."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A queue's default limits, the policies that replace them, and whom a blocked queue affects."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A stalled queue in memory spills to the bookies, and affects no other queue."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Acknowledgements that wait to share a write are stored by a close, a move or the next owner."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.amqp.methods import Method

@@ -1,7 +1,5 @@
 """A consumer without a prefetch limit gets a whole burst, however small the queue's limits are."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.broker.protocols.amqp.raw import connected

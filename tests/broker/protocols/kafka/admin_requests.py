@@ -1,7 +1,5 @@
 """Kafka's requests that describe groups, producers and logs, and that change configs."""
 
-from __future__ import annotations
-
 from broker.protocols.kafka.messages import groups, inspection, maintenance, topics
 
 DAY_MS = 24 * 3_600_000

@@ -1,7 +1,5 @@
 """Calls of confluent-kafka's admin client and consumer."""
 
-from __future__ import annotations
-
 import asyncio
 
 from confluent_kafka import admin as kafka

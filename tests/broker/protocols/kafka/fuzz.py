@@ -4,8 +4,6 @@ Whatever arrives, the codec may raise only the errors that its callers handle, a
 it accepts must be readable by every kind of consumer.
 """
 
-from __future__ import annotations
-
 import gzip
 import secrets
 import sys

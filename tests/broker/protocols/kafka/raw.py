@@ -1,7 +1,5 @@
 """A Kafka client that sends exactly what a test says."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A cluster with a Kafka port whose metadata a test restores."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 from broker.protocols.kafka.errors import Code

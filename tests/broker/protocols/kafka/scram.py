@@ -1,7 +1,5 @@
 """A broker with stored users, and the client's side of a SCRAM login."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from base64 import b64decode, b64encode

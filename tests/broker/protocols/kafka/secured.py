@@ -1,7 +1,5 @@
 """A Kafka port with access control, and logins with tokens."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Requests that configure share groups and consume in them."""
 
-from __future__ import annotations
-
 from broker.protocols.kafka.messages import groups, shares, topics
 from broker.protocols.kafka.share_configs import GROUP
 from tests.sim.kafka.share_member import ShareMember, acquired_in, partitions_in

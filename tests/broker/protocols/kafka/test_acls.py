@@ -1,7 +1,5 @@
 """ACLs that confluent-kafka manages hold on Kafka's port, and on the others."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """Real clients with default settings. With REAL_KAFKA=HOST:PORT, they run against that cluster."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import struct

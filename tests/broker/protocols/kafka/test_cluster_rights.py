@@ -1,7 +1,5 @@
 """The calls that need a right on the cluster, authorized operations, and client quotas."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.kafka.errors import Code

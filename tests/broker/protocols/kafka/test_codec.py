@@ -1,7 +1,5 @@
 """The codec agrees with an independent one, and refuses what is malformed."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from io import BytesIO

@@ -1,7 +1,5 @@
 """A topic has its configs from its first moment, whatever happens to its creation."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.cluster.catalog.topic_catalog import TopicCatalog

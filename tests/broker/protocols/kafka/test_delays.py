@@ -1,7 +1,5 @@
 """Records with delay headers."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.kafka.delays import DELAY, DELIVER_AT

@@ -1,7 +1,5 @@
 """What DeleteRecords has deleted stays gone, except in the backlogs from before."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import ConsumerType, InitialPosition, MessageId

@@ -1,7 +1,5 @@
 """Fetching by offset, finding offsets, and deleting records."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

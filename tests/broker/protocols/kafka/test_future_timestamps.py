@@ -1,7 +1,5 @@
 """Retention keeps a record until its timestamp has expired too."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.kafka.messages import topics

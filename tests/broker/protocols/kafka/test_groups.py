@@ -1,7 +1,5 @@
 """What a coordinator stores, and what partitions learn from it."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

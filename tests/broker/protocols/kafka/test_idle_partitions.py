@@ -1,7 +1,5 @@
 """A fetch does not read the partitions that have not changed, but notices every change."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The timeout of a connection's waits, in the simulator's time."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

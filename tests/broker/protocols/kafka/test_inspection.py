@@ -1,7 +1,5 @@
 """The calls with which tools look at the cluster, its partitions and their producers."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

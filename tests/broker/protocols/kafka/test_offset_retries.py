@@ -1,7 +1,5 @@
 """librdkafka starts to read although its request for the committed offsets fails at first."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

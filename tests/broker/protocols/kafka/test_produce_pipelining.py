@@ -1,7 +1,5 @@
 """A small Produce request that is handled as it is read keeps its order, checks and limits."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

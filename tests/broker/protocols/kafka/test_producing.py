@@ -1,7 +1,5 @@
 """What a producer's batch must satisfy, and what happens to one that is sent again."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Kafka's consumers do not get a message that was redriven for another subscription."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.broker.protocols.kafka.sharing import EARLIEST, configure, take

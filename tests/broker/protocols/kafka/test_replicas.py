@@ -1,7 +1,5 @@
 """Topics have the replication factor that was asked for, and it lowers no quorum."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.cluster.maintenance import log_policy

@@ -1,7 +1,5 @@
 """Faults that users have reported against Kafka and the systems that serve its clients."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """Group members that keep running while the metadata is restored from a backup."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Kafka's clients and their transactions after the metadata was restored from a backup."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

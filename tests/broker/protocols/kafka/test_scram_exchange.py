@@ -1,7 +1,5 @@
 """The server's side of SCRAM, with the example of RFC 7677."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from base64 import b64decode, b64encode

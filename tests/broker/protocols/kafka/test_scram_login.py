@@ -1,7 +1,5 @@
 """Stored users log in with SCRAM."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Kafka's admin clients describe and change the SCRAM credentials of a tenant's users."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

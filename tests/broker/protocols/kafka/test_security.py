@@ -1,7 +1,5 @@
 """TLS, logins, namespaces and permissions of Kafka's clients."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

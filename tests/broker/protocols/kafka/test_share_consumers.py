@@ -1,7 +1,5 @@
 """The share consumer of confluent-kafka, with the ACLs that Kafka asks for."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """Share groups, request by request."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A consumer group continues at another site (K10 to K12)."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Kafka's configs and offsets of tiered storage."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.kafka.errors import Code

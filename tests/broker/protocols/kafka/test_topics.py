@@ -1,7 +1,5 @@
 """Metadata, the administration of topics, and the connection itself."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.kafka.errors import Code

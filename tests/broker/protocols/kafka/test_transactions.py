@@ -1,7 +1,5 @@
 """Transactional producers, request by request."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 

@@ -1,7 +1,5 @@
 """A transactional producer, and what consumers see of its records."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from broker.protocols.kafka.messages import commits, records

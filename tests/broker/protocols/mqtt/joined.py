@@ -1,7 +1,5 @@
 """A namespace whose MQTT topic is joined to an AMQP exchange."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.broker.protocols.amqp import raw as amqp

@@ -1,7 +1,5 @@
 """MQTT connections with the token of a role."""
 
-from __future__ import annotations
-
 from magnetar.mqtt_filters import filter_grant_topic
 from tests.broker.protocols.amqp.logins import token
 from tests.broker.protocols.mqtt.raw import connected

@@ -1,7 +1,5 @@
 """Persistent sessions whose messages wait for them."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.broker.protocols.mqtt.conftest import TOPIC

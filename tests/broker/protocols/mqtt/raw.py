@@ -1,7 +1,5 @@
 """A small MQTT client that leaves every acknowledgement to the test."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Publishes retained messages, and reads them back."""
 
-from __future__ import annotations
-
 from broker.features.mqtt.events import Event
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt.retained.table import RetainedTable

@@ -1,7 +1,5 @@
 """What MQTT's specifications allow a server to send. Nothing here comes from the broker's code."""
 
-from __future__ import annotations
-
 CONNACK, PUBLISH, PUBACK, PUBREC, PUBREL, PUBCOMP = range(2, 8)
 SUBACK, UNSUBACK, PINGRESP, DISCONNECT = 9, 11, 13, 14
 REASONS = {

@@ -1,7 +1,5 @@
 """The figures that a broker publishes in `$SYS` topics."""
 
-from __future__ import annotations
-
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt.system_topics import PREFIX
 

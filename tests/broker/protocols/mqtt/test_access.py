@@ -1,7 +1,5 @@
 """Logins and permissions of MQTT clients."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time

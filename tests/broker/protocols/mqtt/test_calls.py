@@ -1,7 +1,5 @@
 """Guards the cost of routing a message by counting Python calls."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Cases in which several MQTT features meet each other, or a change of owner."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.features.mqtt.events_pb2 import Message

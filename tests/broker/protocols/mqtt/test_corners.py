@@ -1,7 +1,5 @@
 """Rare situations, most of which another MQTT broker once got wrong."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The administration of sessions, and what `doctor` says about them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -1,7 +1,5 @@
 """MQTT sessions on a topic with a maximum compaction lag."""
 
-from __future__ import annotations
-
 from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.offline_sessions import offline
 from tests.broker.protocols.mqtt.raw import PERSISTENT

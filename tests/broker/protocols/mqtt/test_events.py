@@ -1,7 +1,5 @@
 """An owner at another broker sees the same events as one in the client's own process."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.features.mqtt import events_pb2 as pb

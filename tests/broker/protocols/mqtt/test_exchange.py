@@ -1,7 +1,5 @@
 """A namespace whose MQTT clients are joined to `amq.topic`."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from dataclasses import replace
 

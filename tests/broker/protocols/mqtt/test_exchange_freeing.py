@@ -1,7 +1,5 @@
 """A topic that is joined to `amq.topic` is freed while the cycle collector is off."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.features.mqtt_exchange.forwarder import Forwarder

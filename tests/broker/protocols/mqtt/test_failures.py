@@ -1,7 +1,5 @@
 """Sessions while their owner moves or dies, at their limits, and beside the SDK."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """What installations of Mosquitto rely on: many subscriptions, bridges and topic aliases."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.refusal import Refusal

@@ -1,7 +1,5 @@
 """The dispatch rates and the bounds of a topic, for MQTT clients."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar.errors import ConsumerBusy, ProducerBusy

@@ -1,7 +1,5 @@
 """The topic tree, `covers` and the codec, compared with references."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

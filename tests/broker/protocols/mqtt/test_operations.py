@@ -1,7 +1,5 @@
 """What operators see of MQTT sessions, and how their tools treat them."""
 
-from __future__ import annotations
-
 import aiohttp
 import pytest
 

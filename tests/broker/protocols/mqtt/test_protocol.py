@@ -1,7 +1,5 @@
 """What any MQTT server does. With REAL_MQTT=HOST:PORT, the tests run against that server."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

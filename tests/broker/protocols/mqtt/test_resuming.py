@@ -1,7 +1,5 @@
 """Connections outlive their topic's owner, and clients that lose their broker may return."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Retained messages in runs, and subscriptions that read them in steps."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The table of retained messages and the format of its runs, without a broker."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

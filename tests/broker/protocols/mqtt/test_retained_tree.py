@@ -1,7 +1,5 @@
 """Operators list, read and delete retained messages."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

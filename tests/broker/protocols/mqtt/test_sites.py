@@ -1,7 +1,5 @@
 """A site fails over while devices are connected."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.features.mqtt.feature import Mqtt

@@ -1,7 +1,5 @@
 """The topics that begin with `$`."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.features.mqtt.feature import Mqtt

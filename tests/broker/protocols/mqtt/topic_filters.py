@@ -1,7 +1,5 @@
 """Topics and filters, and a reference implementation of their matching."""
 
-from __future__ import annotations
-
 import re
 from itertools import product
 

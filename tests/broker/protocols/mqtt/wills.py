@@ -1,7 +1,5 @@
 """Watches wills, and cuts a broker off from the topic's owner."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.broker.protocols.mqtt.conftest import TOPIC

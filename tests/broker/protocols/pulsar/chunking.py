@@ -1,7 +1,5 @@
 """Messages that are sent in chunks over Pulsar's protocol."""
 
-from __future__ import annotations
-
 import zlib
 from random import Random
 

@@ -1,7 +1,5 @@
 """Two brokers in a thread of their own, for Pulsar's blocking Python client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager

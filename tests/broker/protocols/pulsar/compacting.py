@@ -1,7 +1,5 @@
 """Compacts a topic, and reads it with Pulsar's client."""
 
-from __future__ import annotations
-
 from tests.broker.protocols.pulsar.cluster import WAIT_MS
 from tests.support.waiting import eventually_blocking
 

@@ -1,7 +1,5 @@
 """A broker with a Pulsar port, credentials for it, and its refusals."""
 
-from __future__ import annotations
-
 import time
 from contextlib import asynccontextmanager
 

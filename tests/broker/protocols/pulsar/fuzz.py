@@ -4,8 +4,6 @@ Whatever arrives, the codec may raise only the errors that its callers handle, a
 accepted must reach a consumer or raise InvalidFrame.
 """
 
-from __future__ import annotations
-
 import secrets
 import sys
 import time

@@ -1,7 +1,5 @@
 """A small asynchronous client that sends exactly the commands that a test names."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The SDK reads the chunks of a Pulsar producer as whole messages."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Properties of the codec, from seeds."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections import Counter
 from random import Random

@@ -1,7 +1,5 @@
 """Pulsar's Python client reads compacted topics."""
 
-from __future__ import annotations
-
 import random
 import re
 from urllib.request import urlopen

@@ -1,7 +1,5 @@
 """Bad input, limits and flow control of a connection."""
 
-from __future__ import annotations
-
 from random import Random
 
 import aiohttp

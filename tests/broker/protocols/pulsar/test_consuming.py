@@ -1,7 +1,5 @@
 """Pulsar's Python client consumes and reads."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

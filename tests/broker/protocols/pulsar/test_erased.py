@@ -1,7 +1,5 @@
 """Pulsar's Python client reads batches of which the maximum compaction lag has erased a part."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

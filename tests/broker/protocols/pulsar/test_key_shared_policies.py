@@ -1,7 +1,5 @@
 """Sticky hash ranges of consumers and readers, and out-of-order delivery."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64encode
 from contextlib import AsyncExitStack

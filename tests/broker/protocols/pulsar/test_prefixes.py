@@ -1,7 +1,5 @@
 """Pulsar's consumers with a schema read what has Confluent's prefix."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Pulsar's Python client publishes."""
 
-from __future__ import annotations
-
 import os
 from datetime import timedelta
 from threading import Thread

@@ -1,7 +1,5 @@
 """A named producer's new batches are stored whatever their ids, and those it resends only once."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

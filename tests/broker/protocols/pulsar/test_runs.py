@@ -1,7 +1,5 @@
 """Runs are encoded once for all consumers, and their keys and acknowledgements are read cheaply."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.pulsar import commands_pb2 as pb

@@ -1,7 +1,5 @@
 """Pulsar's Python client with schemas, alone and together with the SDK."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """TLS, credentials and permissions of Pulsar's clients."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time

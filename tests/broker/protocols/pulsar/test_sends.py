@@ -1,7 +1,5 @@
 """The codec of sends and receipts agrees with protobuf, and a turn's checks with single ones."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """Pulsar's clients at a site that is restored or replicated."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from random import Random
 

@@ -1,7 +1,5 @@
 """Pattern consumers learn of new and deleted topics without polling."""
 
-from __future__ import annotations
-
 from broker.protocols.pulsar.errors import Code
 from broker.protocols.pulsar.topic_watches import hash_of
 from tests.broker.access.conftest import made

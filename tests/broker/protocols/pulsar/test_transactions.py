@@ -1,7 +1,5 @@
 """Transactions of Pulsar's clients. The Python client has none, so these use the raw client."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

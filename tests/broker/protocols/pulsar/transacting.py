@@ -1,7 +1,5 @@
 """A transaction over Pulsar's protocol."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.broker.protocols.pulsar.connecting import TOPIC

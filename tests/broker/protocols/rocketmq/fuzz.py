@@ -3,8 +3,6 @@
 A request may be refused, but none may fail unexpectedly, and other clients must go on working.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 from google.protobuf.descriptor import FieldDescriptor

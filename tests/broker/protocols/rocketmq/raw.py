@@ -1,7 +1,5 @@
 """A small client of RocketMQ's gRPC protocol. It never retries, and raises every status but OK."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

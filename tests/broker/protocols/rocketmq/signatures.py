@@ -1,7 +1,5 @@
 """RocketMQ clients that sign with an access key."""
 
-from __future__ import annotations
-
 import hmac
 import time
 from contextlib import asynccontextmanager

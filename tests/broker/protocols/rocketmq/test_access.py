@@ -1,7 +1,5 @@
 """Credentials, permissions and TLS."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Stored users log in with access keys, whose secrets are stored encrypted."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

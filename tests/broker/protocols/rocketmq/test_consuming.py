@@ -1,7 +1,5 @@
 """Leases, retries, dead letters and FIFO order."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The topics `%DLQ%GROUP` and `%RETRY%GROUP`."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.rocketmq import dead_letter_queues

@@ -1,7 +1,5 @@
 """A group's order, start and filters."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """Routes, settings, normal and delayed messages, filters and refusals."""
 
-from __future__ import annotations
-
 import gzip
 import time
 

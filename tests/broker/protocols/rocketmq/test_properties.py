@@ -1,7 +1,5 @@
 """Seeded properties of the conversions and handles, and a short run of the fuzz target."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Half messages and check-back."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

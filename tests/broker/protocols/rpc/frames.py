@@ -1,7 +1,5 @@
 """Frames of a multiplexed call."""
 
-from __future__ import annotations
-
 from magnetar.wire import broker_pb2 as pb
 
 

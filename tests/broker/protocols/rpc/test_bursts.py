@@ -1,7 +1,5 @@
 """Calls that arrive while a broker's event loop is busy."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

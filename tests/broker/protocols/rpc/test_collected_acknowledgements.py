@@ -1,7 +1,5 @@
 """The SDK groups acknowledgements that are not awaited, without delaying other calls."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

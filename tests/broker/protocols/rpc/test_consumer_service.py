@@ -1,7 +1,5 @@
 """Consumers of every type over gRPC: the SDK and the broker together."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """A consumer that reconnects after a lost link keeps its messages, and no failure counts."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The keep-alive frames that a broker sends on idle streams."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any

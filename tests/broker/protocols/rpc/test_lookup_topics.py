@@ -1,7 +1,5 @@
 """Concurrent lookups share a call, and each has its own outcome."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """The producers and consumers of a client share one call to their broker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from random import Random

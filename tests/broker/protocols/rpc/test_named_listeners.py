@@ -1,7 +1,5 @@
 """Clients that name a listener get that listener's addresses."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """The channels on which a broker forwards administration calls."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A probe tells a busy broker from one that is frozen, or whose event loop hangs."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Clients that reach a broker at an address it does not advertise, such as a forwarded port."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.node import BrokerNode

@@ -1,7 +1,5 @@
 """A running client outlasts the brokers in its URL."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

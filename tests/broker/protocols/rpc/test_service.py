@@ -1,7 +1,5 @@
 """Brokers behind gRPC on loopback, with the SDK and with clients that misbehave."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Clients behind a slow or long link."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

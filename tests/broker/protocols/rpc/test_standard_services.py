@@ -1,7 +1,5 @@
 """gRPC's health checks and reflection, called with the libraries' own clients."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """TLS between clients and brokers, and between brokers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Kafka clients with Confluent's serializers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from itertools import islice

@@ -1,7 +1,5 @@
 """Confluent's API over HTTP: subjects, ids, references, settings and permissions."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """confluent-kafka's serializers and the SDK, through the registry and Kafka's protocol."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """What Confluent's serializers write is shown and searched as JSON."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """The text of .proto files, compared with what protoc makes of it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import grpc_tools

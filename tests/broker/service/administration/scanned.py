@@ -1,7 +1,5 @@
 """A cluster whose time moves, and whose scans run when a test asks for them."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.settings import BrokerLimits, GroupLimits

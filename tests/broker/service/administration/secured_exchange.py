@@ -1,7 +1,5 @@
 """Fixtures with an exchange on brokers with access control."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.broker.access.guarded import access, client, prepare

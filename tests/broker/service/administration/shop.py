@@ -1,7 +1,5 @@
 """A tenant with a topic and Kafka clients, at two brokers with access control."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

@@ -1,7 +1,5 @@
 """`client.admin` against brokers behind gRPC."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import grpc

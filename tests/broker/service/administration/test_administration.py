@@ -1,7 +1,5 @@
 """Topics administered through any broker, in one process and without gRPC."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Administration of special kinds of topics and subscriptions."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

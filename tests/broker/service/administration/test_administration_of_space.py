@@ -1,7 +1,5 @@
 """A topic's space report, and its statistics of backlogs and schedules."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar.admin.schedule_values import ScheduleOutcome

@@ -1,7 +1,5 @@
 """The clusters that a tenant may use, through the SDK, the command line and REST."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """Backups through the SDK, on brokers that reach each other over gRPC with access control."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

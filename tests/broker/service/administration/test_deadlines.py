@@ -1,7 +1,5 @@
 """Groups, sessions and messages expire on time while their topics are not loaded."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

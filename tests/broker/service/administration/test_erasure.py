@@ -1,7 +1,5 @@
 """After an erasure, no file of a bookie and no object has the bytes of a deleted topic (R28)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """What real servers add to the history of events, and who may read it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Inactive topics and subscriptions without consumers are deleted, and nothing else is."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

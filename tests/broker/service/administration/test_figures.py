@@ -1,7 +1,5 @@
 """Subscriptions by backlog, the storage of delayed messages, and the traffic of readers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Lists, describes, resets and deletes Kafka's groups, at two brokers with access control."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from itertools import count

@@ -1,7 +1,5 @@
 """Every view gives the same lag, also where a position is not an ordinary commit inside the log."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Listings include the non-persistent topics of every broker."""
 
-from __future__ import annotations
-
 from broker.service.administration.routing import OwnerAdministration
 from magnetar import Client
 from magnetar.admin.topic_values import TopicPage, TopicSummary

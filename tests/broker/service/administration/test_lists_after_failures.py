@@ -1,7 +1,5 @@
 """The lists of groups, queues, devices and transactions after an owner's crash, or a restore."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

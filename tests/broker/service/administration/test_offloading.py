@@ -1,7 +1,5 @@
 """The call that offloads a topic, and what statistics, `why-space` and `trace` say about it."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A page that is merged from the brokers' parts equals that page of the whole list."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A call on a partitioned topic covers all its partitions, on every broker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

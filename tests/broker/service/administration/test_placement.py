@@ -1,7 +1,5 @@
 """Where a topic's ledgers are, and what each bookie stores."""
 
-from __future__ import annotations
-
 import asyncio
 
 import aiohttp

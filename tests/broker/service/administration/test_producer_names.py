@@ -1,7 +1,5 @@
 """The doctor reports producer names that are no longer used, and an operator removes them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import asynccontextmanager

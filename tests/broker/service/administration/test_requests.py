@@ -1,7 +1,5 @@
 """Administration works only inside a request, which limits, times out, authorizes and audits."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """After a metadata restore, an operator finds the ledgers written since the backup (R19)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

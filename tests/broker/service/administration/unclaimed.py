@@ -1,7 +1,5 @@
 """Waits for bookies to report ledgers that no topic has."""
 
-from __future__ import annotations
-
 import asyncio
 
 from broker.service.administration.backups.unclaimed import MESSAGES

@@ -1,7 +1,5 @@
 """The gateway applies each caller's own permissions, whether or not its broker is the owner."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

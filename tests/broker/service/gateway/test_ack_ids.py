@@ -1,7 +1,5 @@
 """Ack ids pass between brokers of different releases, and a client can make up any."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.checksummed_text import ChecksummedText

@@ -1,7 +1,5 @@
 """Receiving and acknowledging through the gRPC service `Messaging`."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What is special to the HTTP routes. The other tests of this package cover the shared rules."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json

@@ -1,7 +1,5 @@
 """The gateway calls its own broker without gRPC, and a caller cannot tell the difference."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Two brokers, and calls of the gRPC service `Messaging` at the one that does not own a topic."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 

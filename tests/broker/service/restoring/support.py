@@ -1,7 +1,5 @@
 """A broker with a store and ports for Kafka and MQTT, and the shared steps of these tests."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 import pytest

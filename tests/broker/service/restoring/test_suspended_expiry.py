@@ -1,7 +1,5 @@
 """The policy `expiry_suspended` keeps what would expire, until it is removed."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.features.groups.coordinator import topic_of

@@ -1,7 +1,5 @@
 """One topic is restored into a running cluster (B7)."""
 
-from __future__ import annotations
-
 import asyncio
 
 import aiohttp

@@ -1,7 +1,5 @@
 """Publishes keyed messages, compacts them and reads them back."""
 
-from __future__ import annotations
-
 from magnetar import TOMBSTONE
 from tests.client.resizing.keyed import TOPIC, WAIT_MS
 from tests.support.waiting import eventually

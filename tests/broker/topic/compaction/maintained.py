@@ -1,7 +1,5 @@
 """Runs a compacted topic's maintenance, and reads its backlog."""
 
-from __future__ import annotations
-
 from tests.client.resizing.keyed import TOPIC
 from tests.support.waiting import eventually
 

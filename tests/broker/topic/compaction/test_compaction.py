@@ -1,7 +1,5 @@
 """Compaction keeps the latest message of each key, for readers and consumers that ask for it."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Erasure by the maximum lag, where it meets redelivery, dead letters and transactions."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Compaction by age, the minimum lag, and compaction combined with retention."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, patch
 
 import pytest

@@ -1,7 +1,5 @@
 """What compaction keeps of other protocols' messages, and how it stores the result."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

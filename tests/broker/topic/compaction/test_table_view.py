@@ -1,7 +1,5 @@
 """A table view has the latest value of each key."""
 
-from __future__ import annotations
-
 import pytest
 
 import magnetar.sync

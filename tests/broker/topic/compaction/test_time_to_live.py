@@ -1,7 +1,5 @@
 """Compacted messages do not expire for a consumer that reads them."""
 
-from __future__ import annotations
-
 from broker.api.requests import InitialPosition
 from tests.broker.topic.compaction.compacted import compact, owned, publish, set_policies
 from tests.broker.world import Subscriber

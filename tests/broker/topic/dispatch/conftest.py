@@ -1,7 +1,5 @@
 """Fixtures for the tests of dispatch."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.topic.dispatch.sticky_slots import StickySlots

@@ -1,7 +1,5 @@
 """A subscription that reaches a limit reports it in its statistics, the metrics and the log."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from collections.abc import Callable, Sequence

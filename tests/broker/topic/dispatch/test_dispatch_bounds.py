@@ -1,7 +1,5 @@
 """The state and the deliveries of dispatch stay bounded, whatever consumers do."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Subscription types on the wire: opening, failing, and the events that consumers get."""
 
-from __future__ import annotations
-
 import grpc
 
 from broker.api.requests import SubscriptionKind

@@ -1,7 +1,5 @@
 """A model test of failed messages while consumers and brokers join and leave."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 

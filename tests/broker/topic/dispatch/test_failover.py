@@ -1,7 +1,5 @@
 """The choice of a failover subscription's active consumer."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

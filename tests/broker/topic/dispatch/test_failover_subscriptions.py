@@ -1,7 +1,5 @@
 """Failover subscriptions: one consumer at a time, and an orderly change to the next."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

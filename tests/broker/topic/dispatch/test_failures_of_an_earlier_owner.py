@@ -1,7 +1,5 @@
 """A topic's next owner knows the failed deliveries that the previous one recorded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The effect of filters on deliveries, batches, message ids and the backlog."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from types import SimpleNamespace

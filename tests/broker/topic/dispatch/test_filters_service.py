@@ -1,7 +1,5 @@
 """Filters through the SDK, the blocking façade and the command line, over gRPC on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -3,8 +3,6 @@
 Each scenario runs twice, once with a pass for every entry, and must end the same way.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from random import Random

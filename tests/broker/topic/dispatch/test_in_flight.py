@@ -1,7 +1,5 @@
 """Messages in flight are tracked in runs as if each was tracked alone."""
 
-from __future__ import annotations
-
 from array import array
 from dataclasses import dataclass
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """The order of keys against a naive model: every message's fate in one dictionary."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 import pytest

@@ -1,7 +1,5 @@
 """Each key stays in order at one consumer, while consumers join, leave, fail or lag."""
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 

@@ -1,7 +1,5 @@
 """When a worker crashes, only the messages that it was handling count as failed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

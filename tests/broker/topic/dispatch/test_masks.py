@@ -1,7 +1,5 @@
 """Bitmaps over the messages of an entry."""
 
-from __future__ import annotations
-
 import itertools
 
 from hypothesis import given

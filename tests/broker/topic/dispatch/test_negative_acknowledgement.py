@@ -1,7 +1,5 @@
 """Redelivery of failed messages: delays, order, other consumers and delivery limits."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Order: of a producer, of a key, and of a whole topic, also when its owner dies."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Redeliveries keep their order at the next consumer, also under a new owner."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.requests import HoldFailedKeys, SubscriptionKind

@@ -1,7 +1,5 @@
 """Fairness among consumers: exactly, over joins, leaves and permits."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from hypothesis import given, settings

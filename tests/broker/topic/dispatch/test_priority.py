@@ -1,7 +1,5 @@
 """Shared subscriptions deliver higher priorities first, if their topic has the policy."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """The state that a subscription keeps for failed messages."""
 
-from __future__ import annotations
-
 from broker.topic.state.redelivery import (
     NEVER_FAILED,
     REASONS_BYTES,

@@ -1,7 +1,5 @@
 """Entries that are sent or acknowledged together have the outcomes of single ones."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Shared subscriptions respect each consumer's permits, and skip no consumer."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Hash slots are spread evenly, and as few as possible move."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The limits on unacknowledged messages per consumer and per subscription."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """A forwarder that publishes to a test's broker."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

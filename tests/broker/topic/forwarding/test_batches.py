@@ -1,7 +1,5 @@
 """How the copies of several entries share batches."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

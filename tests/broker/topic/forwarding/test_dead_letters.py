@@ -1,7 +1,5 @@
 """A dead letter is copied whole and once, and only then acknowledged."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

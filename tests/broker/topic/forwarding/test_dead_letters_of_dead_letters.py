@@ -1,7 +1,5 @@
 """A dead letter that fails again keeps its first origin, and can be redriven there."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

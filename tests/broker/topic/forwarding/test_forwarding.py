@@ -1,7 +1,5 @@
 """Publishing from a broker to topics of others, through the SDK."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

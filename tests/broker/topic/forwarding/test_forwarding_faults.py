@@ -1,7 +1,5 @@
 """Dead letters and redriven messages arrive once, despite lost responses and owner crashes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Dead letters stay, unless a limit is set on their own topic."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import ConsumerType, DeadLetterPolicy

@@ -1,7 +1,5 @@
 """Pending dead letters are written once, without any client activity."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.requests import SubscriptionKind

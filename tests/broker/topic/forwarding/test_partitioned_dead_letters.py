@@ -1,7 +1,5 @@
 """The routing of dead letters to partitions and topics, without duplicates."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar.errors import ConnectionFailed, TopicNotFound, TopicTerminated

@@ -1,7 +1,5 @@
 """Failing handlers, from the first delivery to the redrive, with exact counts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A redriven message goes only to the subscription that failed it, on every way out of the log."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition, MessageId

@@ -1,7 +1,5 @@
 """A redrive returns each dead letter to its origin once and in order, with exact counts."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

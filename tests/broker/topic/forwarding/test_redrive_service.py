@@ -1,7 +1,5 @@
 """Redrives over gRPC, through the SDK, a relay and the command line."""
 
-from __future__ import annotations
-
 import asyncio
 
 import grpc

@@ -1,7 +1,5 @@
 """Lost entries are reported, and block only later messages until they are skipped."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.requests import HeldUp, InitialPosition, MessagePosition

@@ -1,7 +1,5 @@
 """The map from ordinals to byte offsets is exact for seen entries and estimated otherwise."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A topic that has lived long, with more ledgers than one record of the metadata can list."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.cluster.catalog.topic_deletion import TopicDeletion

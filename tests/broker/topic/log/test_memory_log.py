@@ -1,7 +1,5 @@
 """The log of a non-persistent topic: positions, segments and eviction."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """How much a seek reads from the bookies."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The cache of the newest entries."""
 
-from __future__ import annotations
-
 import asyncio
 
 from broker.topic.log.run import MAX_ENTRIES

@@ -1,7 +1,5 @@
 """Access modes through the SDK, over gRPC."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

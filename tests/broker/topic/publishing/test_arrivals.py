@@ -1,7 +1,5 @@
 """Batches that arrive together have the outcomes that they would have one by one."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.requests import Access, ChecksumMismatch, InitialPosition

@@ -1,7 +1,5 @@
 """A topic's credit only saves checks: each new restriction applies to the very next batch."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

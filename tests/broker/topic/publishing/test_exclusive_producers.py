@@ -1,7 +1,5 @@
 """Exclusive producers on real topics: alone, fenced, waiting, and known after an owner's death."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Messages at the limits of size and properties, when they are published and copied."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar.entry import Codec, encode_batch

@@ -1,7 +1,5 @@
 """The path of a batch into the log, and its receipt."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Batches with used sequence ids, while their originals are being written or cannot be read."""
 
-from __future__ import annotations
-
 from broker.api.requests import Access
 from broker.settings import BrokerLimits
 from magnetar.errors import ConnectionFailed, SequenceConflict

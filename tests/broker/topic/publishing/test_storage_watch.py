@@ -1,7 +1,5 @@
 """Producers are notified of the reason when nothing can be stored."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Pull consumers that end with leased messages."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.broker.dead_lettering import dead_letters

@@ -1,7 +1,5 @@
 """Pulling at the broker: exact amounts, leases, and cancelled calls that lose nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Pulling over gRPC: the SDK, brokers that change, relays, partitions, threads."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """A broker whose monotonic clock stands still, so that a rate lets exact numbers through."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Policies bound how many producers, consumers, subscriptions and topics there are."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

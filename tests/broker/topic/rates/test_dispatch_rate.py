@@ -1,7 +1,5 @@
 """Consumers, readers and pullers get their messages at the dispatch rates."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

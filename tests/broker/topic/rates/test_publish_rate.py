@@ -1,7 +1,5 @@
 """Only producers above the publish rate are slowed down."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Clusters in one process that can be backed up, restored and rebuilt."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count, permutations

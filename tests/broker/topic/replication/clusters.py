@@ -1,7 +1,5 @@
 """Whole clusters in one process that are each other's peers, over gRPC on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager

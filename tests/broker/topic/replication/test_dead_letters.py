@@ -1,7 +1,5 @@
 """Dead letters and redrives at two sites (G18, G19)."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.topic.replication import redrive_sites

@@ -1,7 +1,5 @@
 """Replication through a relay that limits the rate, or counts the bytes."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The clusters that remain exchange what each got from a lost one, once that is unlisted."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """Messages between clusters."""
 
-from __future__ import annotations
-
 import asyncio
 
 import grpc

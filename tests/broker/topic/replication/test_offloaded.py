@@ -1,7 +1,5 @@
 """Replication between clusters whose object store is down or hangs."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from datetime import timedelta
 

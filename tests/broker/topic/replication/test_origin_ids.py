@@ -1,7 +1,5 @@
 """The map between local numbers and origin ids, and the watermarks."""
 
-from __future__ import annotations
-
 from random import Random
 
 from broker.topic.state.cursor import OrdinalBitmap

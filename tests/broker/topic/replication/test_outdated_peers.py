@@ -1,7 +1,5 @@
 """A peer of a release before the previous one is refused, and loses no message by that."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar.errors import NotSupported

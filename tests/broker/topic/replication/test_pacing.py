@@ -1,7 +1,5 @@
 """How the links to one peer take turns, with a clock that only the test moves."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 
 import pytest

@@ -1,7 +1,5 @@
 """Sites that are restored from a backup, or built again."""
 
-from __future__ import annotations
-
 import pytest
 
 from magnetar import InitialPosition

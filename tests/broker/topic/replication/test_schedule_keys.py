@@ -1,7 +1,5 @@
 """Two sites keep the same message of a schedule key (N2)."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

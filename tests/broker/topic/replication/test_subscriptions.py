@@ -1,7 +1,5 @@
 """Subscriptions that continue in another cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

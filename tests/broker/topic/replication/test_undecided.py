@@ -1,7 +1,5 @@
 """What was undecided in a backup, or is missing from it, beside a peer that knows more."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from unittest.mock import patch

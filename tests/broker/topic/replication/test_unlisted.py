@@ -1,7 +1,5 @@
 """A cluster that replication_clusters does not name, and names that were deleted."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from random import Random
 

@@ -1,7 +1,5 @@
 """The values of a compacted topic reach every site."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from dataclasses import replace
 

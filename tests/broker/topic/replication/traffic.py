@@ -1,7 +1,5 @@
 """Publishes to a replicated topic, and consumes from it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from magnetar import Consumer, ConsumerType, Message

@@ -1,7 +1,5 @@
 """Backlogs that are too large: producers wait or are refused, or the oldest messages go."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What works without the object store, and what waits for it and then continues."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What a topic keeps while no retention is set, once Kafka, RocketMQ or MQTT use it."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Each kind of hold appears in everything that reads the list, or is left out on purpose."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.features.groups.feature import GROUP

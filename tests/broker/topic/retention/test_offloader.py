@@ -1,7 +1,5 @@
 """Which ledgers are offloaded, and that a faulty store costs no message."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

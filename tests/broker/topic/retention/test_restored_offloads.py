@@ -1,7 +1,5 @@
 """Restored metadata meets ledgers that were offloaded after the backup (O6 to O8)."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The conditions under which a topic's ledgers are deleted."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.requests import InitialPosition

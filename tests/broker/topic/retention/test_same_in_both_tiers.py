@@ -1,7 +1,5 @@
 """Readers get the same from the bookies and from the store, also if a ledger moves meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

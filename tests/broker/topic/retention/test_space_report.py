@@ -1,7 +1,5 @@
 """The space report names the reason for which each ledger is kept."""
 
-from __future__ import annotations
-
 from broker.api.requests import InitialPosition
 from broker.topic.retention.space_report import LedgerSpace, LedgerUse, Reason, space_report
 from tenants.policies import TopicPolicies

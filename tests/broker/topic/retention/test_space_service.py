@@ -1,7 +1,5 @@
 """The SDK's behaviour with topics that are full, terminated or deleted, over gRPC."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Schedule runs that are kept in memory instead of ledgers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ledger.position import BEFORE_FIRST

@@ -1,7 +1,5 @@
 """Helpers that publish delayed batches and read a topic's raw log."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from broker.api.requests import Receipt

@@ -1,7 +1,5 @@
 """An empty schedule leaves no data on the bookies."""
 
-from __future__ import annotations
-
 import asyncio
 
 from broker.settings import BrokerLimits

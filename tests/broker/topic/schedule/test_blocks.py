@@ -1,7 +1,5 @@
 """The stored format of the blocks of runs."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Sequence
 from pathlib import Path

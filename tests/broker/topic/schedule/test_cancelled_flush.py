@@ -1,7 +1,5 @@
 """A write to the topic's record may succeed although its task was cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 
 from ledger.position import Position

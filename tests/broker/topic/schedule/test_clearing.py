@@ -1,7 +1,5 @@
 """Clearing a backlog drops its delayed messages."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.service.administration.messages.stored_messages import peek

@@ -1,7 +1,5 @@
 """After a fast clock is corrected, messages are delivered by the corrected time."""
 
-from __future__ import annotations
-
 from tests.broker.topic.schedule.scheduled import (
     HOUR_MS,
     pass_time,

@@ -5,8 +5,6 @@ count, and the fired entries that the log has. A crash keeps any prefix of what 
 log and records, and no run that was not completed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine, Iterator

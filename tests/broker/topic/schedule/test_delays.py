@@ -1,7 +1,5 @@
 """`deliver_after` is counted by the broker's clock, whatever the producer's shows."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

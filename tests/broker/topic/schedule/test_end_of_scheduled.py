@@ -1,7 +1,5 @@
 """Ending a topic with scheduled messages is refused, with an error that names the remedy."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Delayed messages from a producer into the topic's log."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.settings import BrokerLimits

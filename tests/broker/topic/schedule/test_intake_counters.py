@@ -1,7 +1,5 @@
 """The publish counters count each stored message of a producer once."""
 
-from __future__ import annotations
-
 from tests.broker.topic.schedule.scheduled import (
     HOUR_MS,
     delayed,

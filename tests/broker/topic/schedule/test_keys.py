@@ -1,7 +1,5 @@
 """A delayed message with a schedule key replaces the waiting one with that key (N1, N3)."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

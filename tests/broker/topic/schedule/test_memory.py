@@ -1,7 +1,5 @@
 """The memory limit that all schedules of a broker share, and its back pressure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

@@ -3,8 +3,6 @@
 So the last stored sequence id implies that all earlier ones are stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The stored format of the records of a schedule's ledgers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

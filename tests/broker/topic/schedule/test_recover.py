@@ -1,7 +1,5 @@
 """A new owner recovers the schedule, and repeats nothing that the old owner did."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.settings import BrokerLimits

@@ -1,7 +1,5 @@
 """Cancelling, moving, listing and counting delayed messages give exact results."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

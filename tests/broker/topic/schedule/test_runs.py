@@ -1,7 +1,5 @@
 """A schedule larger than memory, whose runs on the bookies are merged and dropped."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Coroutine

@@ -1,7 +1,5 @@
 """Tombstones of several runs as one stream."""
 
-from __future__ import annotations
-
 from broker.settings import BlockLimits
 from broker.topic.schedule.runs.blocks import decode_tombstones
 from broker.topic.schedule.runs.builder import RunBuilder

@@ -1,7 +1,5 @@
 """The cursor against a plain set of ordinals."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

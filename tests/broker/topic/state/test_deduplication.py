@@ -1,7 +1,5 @@
 """Sources of deduplication, without a log."""
 
-from __future__ import annotations
-
 import pickle
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A million messages, every second one acknowledged: exact, small, and quick to read back."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

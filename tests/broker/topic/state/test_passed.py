@@ -1,7 +1,5 @@
 """A subscription's history explains each message that its cursor has passed, also after a crash."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

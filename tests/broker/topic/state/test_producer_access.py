@@ -1,7 +1,5 @@
 """The rules of producer access modes, without a broker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

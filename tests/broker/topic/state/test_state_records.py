@@ -1,7 +1,5 @@
 """The stored format of the records of the state ledger."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

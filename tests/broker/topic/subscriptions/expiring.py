@@ -1,7 +1,5 @@
 """A time to live, and the maintenance that applies it."""
 
-from __future__ import annotations
-
 from tenants.policies import TopicPolicies
 from tests.broker.world import Node
 

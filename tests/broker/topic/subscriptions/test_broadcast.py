@@ -1,7 +1,5 @@
 """Broadcast subscriptions: every member gets everything, at a durable position of its own."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.requests import SYSTEM, InitialPosition, OpenConsumer, SubscriptionKind

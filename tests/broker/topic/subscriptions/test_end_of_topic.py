@@ -1,7 +1,5 @@
 """Consumers of a terminated topic are notified once, after all messages were delivered."""
 
-from __future__ import annotations
-
 from broker.api.requests import ConsumerEvent, InitialPosition, Repositioned, SubscriptionKind
 from tests.broker.world import Publisher, Subscriber, positions_of, settle, world
 from tests.support.waiting import eventually

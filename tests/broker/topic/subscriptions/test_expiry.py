@@ -1,7 +1,5 @@
 """Expired messages are skipped and counted, and none expires early."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A changed filter is rolled out, and back, beside consumers that have the former one."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import AsyncExitStack

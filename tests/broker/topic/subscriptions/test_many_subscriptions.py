@@ -1,7 +1,5 @@
 """A topic with many subscriptions does work only for those that have a consumer."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.requests import OpenConsumer

@@ -1,7 +1,5 @@
 """Taking one message ends as soon as its outcome is known, and leaves no permit behind."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, replace
 

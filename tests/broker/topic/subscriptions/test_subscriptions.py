@@ -1,7 +1,5 @@
 """Delivery, acknowledgement and redelivery in subscriptions."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.api.requests import InitialPosition, MessagePosition

@@ -1,7 +1,5 @@
 """Acknowledgements that nobody awaits share a write, which precedes a close or a move (M4)."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A wall clock that jumps, through libfaketime. The monotonic clock stays true."""
 
-from __future__ import annotations
-
 import re
 import time
 from email.utils import parsedate_to_datetime

@@ -1,7 +1,5 @@
 """ZooKeeper servers, bookies and brokers as child processes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A server as a child process."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -3,8 +3,6 @@
 python sync_hook.py FOLDER ARGUMENTS
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

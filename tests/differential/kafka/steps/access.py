@@ -1,7 +1,5 @@
 """ACLs and SCRAM credentials."""
 
-from __future__ import annotations
-
 import hashlib
 
 from broker.protocols.kafka.messages import acls, users

@@ -4,8 +4,6 @@ No two systems clean up at the same moment. So one step sets the configs that st
 for its end, and sets configs that start none.
 """
 
-from __future__ import annotations
-
 from tests.differential.kafka.steps.configs import alter
 from tests.differential.kafka.steps.groups import delete_group
 from tests.differential.kafka.steps.offsets import Markers, offset_at

@@ -1,7 +1,5 @@
 """The admin calls about the cluster and about replicas."""
 
-from __future__ import annotations
-
 from broker.protocols.kafka.messages import cluster, maintenance, topics
 from tests.differential.kafka.steps.registry import action
 

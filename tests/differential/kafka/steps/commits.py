@@ -1,7 +1,5 @@
 """The committed offsets of groups."""
 
-from __future__ import annotations
-
 from broker.protocols.kafka.messages import commits as messages
 from tests.differential.kafka.steps.groups import MEMBERS, Members, SentOffsets
 from tests.differential.kafka.steps.registry import action

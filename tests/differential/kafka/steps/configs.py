@@ -1,7 +1,5 @@
 """Sets and reads the configs of topics."""
 
-from __future__ import annotations
-
 from broker.protocols.kafka.messages import topics
 from tests.differential.kafka.steps.registry import action
 

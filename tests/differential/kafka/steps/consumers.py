@@ -1,7 +1,5 @@
 """The members of groups whose coordinator assigns the partitions."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from broker.protocols.kafka.messages import consumers as messages

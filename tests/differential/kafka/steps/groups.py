@@ -1,7 +1,5 @@
 """The members of classic groups, and the administration of groups."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Describes the cluster, partitions, producers and log directories, and lists what has configs."""
 
-from __future__ import annotations
-
 from broker.protocols.kafka.messages import acls, cluster
 from broker.protocols.kafka.messages import inspection as messages
 from broker.protocols.kafka.messages.maintenance import TopicPartitions

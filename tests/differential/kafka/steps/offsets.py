@@ -3,8 +3,6 @@
 Steps and observations count records only, as Magnetar's offsets do.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 

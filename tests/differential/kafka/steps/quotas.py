@@ -1,7 +1,5 @@
 """Sets and describes client quotas."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from weakref import WeakKeyDictionary

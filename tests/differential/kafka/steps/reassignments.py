@@ -1,7 +1,5 @@
 """Reassigns the replicas of partitions."""
 
-from __future__ import annotations
-
 from broker.protocols.kafka.messages import cluster, maintenance
 from tests.differential.kafka.steps.registry import action
 

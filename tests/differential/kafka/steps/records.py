@@ -1,7 +1,5 @@
 """Writes, reads and deletes records."""
 
-from __future__ import annotations
-
 import gzip
 import random
 import zlib

@@ -1,7 +1,5 @@
 """Lists the actions, and has what their choices share."""
 
-from __future__ import annotations
-
 from tests.differential import actions
 from tests.sim.kafka.wire import API_OF
 

@@ -1,7 +1,5 @@
 """The members, records, offsets and configs of share groups."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, field
 from zlib import crc32

@@ -1,7 +1,5 @@
 """Creates, grows, describes and deletes topics."""
 
-from __future__ import annotations
-
 from broker.protocols.kafka.messages import cluster, topics
 from tests.differential.kafka.steps.configs import harmless_configs, listed
 from tests.differential.kafka.steps.offsets import Markers

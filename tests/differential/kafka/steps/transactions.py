@@ -1,7 +1,5 @@
 """Producer ids and transactions."""
 
-from __future__ import annotations
-
 from broker.protocols.kafka.messages import records as record_messages
 from broker.protocols.kafka.messages import transactions as messages
 from magnetar.entry.kafka import TRANSACTIONAL

@@ -1,7 +1,5 @@
 """The acknowledgements that a client has withheld."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.differential.mosquitto.packets import PUBCOMP, PUBREC, V5

@@ -1,7 +1,5 @@
 """Packets that break the specification. Each is sent by a client of its own, which has a will."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

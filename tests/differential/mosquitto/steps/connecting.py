@@ -1,7 +1,5 @@
 """Sessions, wills, takeovers, and the ends of connections."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from magnetar.mqtt_filters import covers

@@ -1,7 +1,5 @@
 """Changes of the topic's owner. Nothing happens at Mosquitto, so no client may notice them."""
 
-from __future__ import annotations
-
 from tests.differential.mosquitto.session import Session
 from tests.differential.mosquitto.steps.registry import action
 

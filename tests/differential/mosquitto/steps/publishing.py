@@ -1,7 +1,5 @@
 """Messages with all their properties, bursts, and repeats with QoS 2."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Lists the actions, and has what their choices share."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.differential import actions

@@ -1,7 +1,5 @@
 """Sequences of steps that random choices rarely reach, and the actions that only they use."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Filters with all their options, and shared subscriptions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from magnetar.mqtt_filters import covers

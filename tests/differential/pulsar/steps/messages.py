@@ -3,8 +3,6 @@
 An argument `pick` chooses among the messages that exist when the step runs.
 """
 
-from __future__ import annotations
-
 import random
 from contextlib import AsyncExitStack
 

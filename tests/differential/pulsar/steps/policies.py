@@ -1,7 +1,5 @@
 """Sets, reads and removes policies, and checks their effects."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.differential.actions import Chance

@@ -1,7 +1,5 @@
 """Lists the actions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

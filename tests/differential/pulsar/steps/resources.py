@@ -1,7 +1,5 @@
 """Creates, lists and deletes namespaces, topics and subscriptions."""
 
-from __future__ import annotations
-
 from tests.differential.pulsar.session import CLUSTER, Session
 from tests.differential.pulsar.steps.registry import action, several
 from tests.differential.subject import Observation

@@ -1,7 +1,5 @@
 """Features that need a topic of their own."""
 
-from __future__ import annotations
-
 from tests.differential.pulsar.java import JavaError
 from tests.differential.pulsar.session import Session, outcome, read_to_end, take, values
 from tests.differential.pulsar.steps.registry import EITHER, KINDS, RARELY, action, several

@@ -3,8 +3,6 @@
 A channel has one consumer at a time, because deliveries from two queues have no defined order.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from broker.features.queues.routing.table import encode_table

@@ -1,7 +1,5 @@
 """Declares, binds and deletes exchanges."""
 
-from __future__ import annotations
-
 from broker.features.queues.routing.table import encode_table
 from broker.protocols.amqp.methods import Method
 from tests.differential.rabbitmq.steps.registry import EXCHANGES, action

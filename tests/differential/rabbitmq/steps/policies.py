@@ -1,7 +1,5 @@
 """Sets and deletes policies through the management API."""
 
-from __future__ import annotations
-
 from tests.differential.rabbitmq.steps.queues import some_rules
 from tests.differential.rabbitmq.steps.registry import QUEUES, action
 

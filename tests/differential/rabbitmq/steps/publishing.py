@@ -1,7 +1,5 @@
 """Publishes single messages, bursts and transactions."""
 
-from __future__ import annotations
-
 from broker.features.queues.routing.message import (
     Message,
     Property,

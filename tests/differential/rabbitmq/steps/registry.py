@@ -1,7 +1,5 @@
 """Lists the actions, and has what their choices share."""
 
-from __future__ import annotations
-
 from tests.differential import actions
 
 QUEUES, EXCHANGES, WORKERS = ("q0", "q1", "q2"), ("e0", "e1"), ("w0", "w1", "w2")

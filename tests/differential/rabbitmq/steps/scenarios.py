@@ -1,7 +1,5 @@
 """Longer sequences, with queues of their own. Each ends a seed."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 

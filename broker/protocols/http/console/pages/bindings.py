@@ -1,7 +1,5 @@
 """The table and the drawing of bindings, and the actions that add and remove one."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from hashlib import sha256
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """The overview, the brokers and bookies, and replication."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A first program for each family of clients, with this cluster's addresses."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The connections of clients, in all protocols."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Dead letters: the topics that have some, their reasons, and redriving them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple

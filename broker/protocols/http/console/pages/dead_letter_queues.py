@@ -1,7 +1,5 @@
 """The queues to which the dead-letter exchanges of other queues lead."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

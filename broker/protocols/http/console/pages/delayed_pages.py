@@ -1,7 +1,5 @@
 """Delayed messages: the topics that have some, and cancelling or moving one."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """The pages of MQTT sessions and retained messages."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The history of events."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.protocols.http.console.listing import Listing

@@ -1,7 +1,5 @@
 """Exchanges with their bindings and unroutable messages, and where a routing key would go."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from dataclasses import replace

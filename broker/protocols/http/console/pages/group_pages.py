@@ -1,7 +1,5 @@
 """Kafka's consumer groups and share groups, and the actions that reset or delete one."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

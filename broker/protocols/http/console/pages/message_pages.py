@@ -1,7 +1,5 @@
 """The messages of a topic, search, trace, and publishing a test message."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.access.rules import PRODUCE

@@ -1,7 +1,5 @@
 """The form for the policies of the cluster, a namespace or a topic, built from the policy table."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The queues of the cluster, and one queue with its consumers, rules and bindings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import fields, replace

@@ -1,7 +1,5 @@
 """The policies of a namespace's queues and exchanges, as RabbitMQ has them."""
 
-from __future__ import annotations
-
 import json
 import re
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Groups the reasons of dead letters that differ only in ids and numbers other than error codes."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable

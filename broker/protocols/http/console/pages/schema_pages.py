@@ -1,7 +1,5 @@
 """The schemas of all namespaces, the versions of one, and uploading or checking a new version."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.protocols.http.console.listing import Listing

@@ -1,7 +1,5 @@
 """The lag of all subscriptions, one subscription, and the actions that move or delete it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace

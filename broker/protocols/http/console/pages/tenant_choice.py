@@ -1,7 +1,5 @@
 """Chooses the tenant of a page that only superusers may see for the whole cluster."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from broker.access.rules import Resource

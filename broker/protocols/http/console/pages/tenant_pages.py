@@ -1,7 +1,5 @@
 """Tenants, namespaces and their permissions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The charts on the pages of a topic, subscription, queue or group, which authorize the caller."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from operator import attrgetter
 from typing import Final

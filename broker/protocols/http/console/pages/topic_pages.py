@@ -1,7 +1,5 @@
 """The list of topics, one topic, and its ledgers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

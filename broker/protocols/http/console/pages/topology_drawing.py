@@ -1,7 +1,5 @@
 """Lays out exchanges and queues as boxes, and their bindings as arrows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The open transactions of all protocols, and aborting one."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from broker.access.rules import Resource

@@ -1,7 +1,5 @@
 """Users and other roles, their permissions, and why they may or may not do something."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import asdict
 from typing import Final

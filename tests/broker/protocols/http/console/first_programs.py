@@ -1,7 +1,5 @@
 """Takes a program from the page `connect`, and runs it as its reader would."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """Kafka's consumer groups for the console to show."""
 
-from __future__ import annotations
-
 import asyncio
 
 from confluent_kafka import Consumer, Producer, TopicPartition

@@ -1,7 +1,5 @@
 """Clients of MQTT, AMQP and the schema registry, for the console to show."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """Subscriptions, Kafka groups, queues and MQTT sessions appear together, and a trace finds them."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import closing

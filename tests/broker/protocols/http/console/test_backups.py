@@ -1,7 +1,5 @@
 """A running, failed or complete backup shows in the console, REST, metrics and doctor."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import aiohttp

@@ -1,7 +1,5 @@
 """In a browser: a count that is not exact says so, and a warning gives its own subject's figure."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The console in headless Chromium, used by clicking and typing."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.http.console.page import url

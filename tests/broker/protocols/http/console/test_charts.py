@@ -1,7 +1,5 @@
 """The history of topics, queues and groups."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

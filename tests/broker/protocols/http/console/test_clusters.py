@@ -1,7 +1,5 @@
 """The console with a peer cluster, and with a dead broker."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A confirmation does what its question said, and a notice says what was done."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.http.console import formats

@@ -1,7 +1,5 @@
 """The page `connect`. `tests/interop/rocketmq_clients` runs the program for RocketMQ."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import aiohttp

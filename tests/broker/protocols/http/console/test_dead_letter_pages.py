@@ -1,7 +1,5 @@
 """The pages that lead to dead letters, and their reasons."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.http.console.page import url

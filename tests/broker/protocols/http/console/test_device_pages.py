@@ -1,7 +1,5 @@
 """The pages of MQTT sessions and retained messages, with Eclipse Paho as the client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 

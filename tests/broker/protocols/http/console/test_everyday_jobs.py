@@ -1,7 +1,5 @@
 """Seeing the servers, creating a topic, setting its policies, and opening an offset."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

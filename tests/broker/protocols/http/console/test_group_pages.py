@@ -1,7 +1,5 @@
 """The pages of consumer groups in a browser, with confluent-kafka's clients."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

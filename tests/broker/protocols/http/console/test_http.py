@@ -1,7 +1,5 @@
 """The console's pages and forms without a browser. The tests share one cluster."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Lag, charts, traces and redrives beside a dead broker, and for roles with few rights."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import pytest

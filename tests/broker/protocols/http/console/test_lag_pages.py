@@ -1,7 +1,5 @@
 """The lag of subscriptions, queues and groups in the statistics, the list and the console."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import closing

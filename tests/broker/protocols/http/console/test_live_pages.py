@@ -1,7 +1,5 @@
 """Pages follow the cluster as a whole, and can be used on a phone."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.http.console.page import url

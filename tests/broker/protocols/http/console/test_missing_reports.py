@@ -1,7 +1,5 @@
 """The console and doctor beside a broker whose reports do not arrive."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What the console, `doctor` and RabbitMQ's API do about users and their rights, in one cluster."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

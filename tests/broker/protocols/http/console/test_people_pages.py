@@ -1,7 +1,5 @@
 """The pages of connections and users in headless Chromium, with real clients of all protocols."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The pages of queues and exchanges in a browser, with pika as the client."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.http.console.page import url

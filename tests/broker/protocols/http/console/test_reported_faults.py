@@ -1,7 +1,5 @@
 """Faults that users have reported about the consoles and tools of Kafka and RabbitMQ."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

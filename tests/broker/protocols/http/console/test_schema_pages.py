@@ -1,7 +1,5 @@
 """Schemas in the console, the SDK, the command line and REST, on two brokers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

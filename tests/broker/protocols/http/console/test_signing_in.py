@@ -1,7 +1,5 @@
 """Signing in with OpenID Connect and with LDAP, also while the provider is down."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The console leads to the cause of faults for which no client gets an error."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The console shows where a topic's messages are, and offloads them."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.broker.offloading import OFFLOAD_LIMITS

@@ -1,7 +1,5 @@
 """A trace says why a message has left each backlog, and lists say what they show."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from functools import partial

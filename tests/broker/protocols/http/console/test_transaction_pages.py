@@ -1,7 +1,5 @@
 """Open transactions in the console, the SDK, the command line and REST, on two brokers."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Totals, findings and the state of repair after a broker or a bookie has died."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

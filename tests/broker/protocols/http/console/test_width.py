@@ -1,7 +1,5 @@
 """Every page fits a laptop's screen without scrolling sideways, also with long names."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, closing
 from pathlib import Path

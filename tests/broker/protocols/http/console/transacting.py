@@ -1,7 +1,5 @@
 """Clients and commands for tests of the console's transactions."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A person who uses the console in a browser."""
 
-from __future__ import annotations
-
 from broker.protocols.http.console.page import url
 from tests.broker.protocols.http.console.world import World
 from tests.broker.protocols.http.rest.world import token_of

@@ -1,7 +1,5 @@
 """A cluster with access control, and a visitor who reads pages and submits their forms."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress

@@ -6,8 +6,6 @@ It runs only in a network namespace of its own, and prints each test's result as
 BUILD_FOLDER has the test programs, and `packages`, which lists their source folders.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import socket

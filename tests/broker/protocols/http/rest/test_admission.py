@@ -1,7 +1,5 @@
 """The policies on delays, subscribing and encryption, and properties, set by Pulsar's routes."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import aiohttp

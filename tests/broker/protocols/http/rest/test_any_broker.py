@@ -1,7 +1,5 @@
 """A topic's owner and another broker return the same response to every request."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import aiohttp

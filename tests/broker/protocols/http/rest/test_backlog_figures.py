@@ -1,7 +1,5 @@
 """Pulsar's statistics of a backlog, `examinemessage` and `analyzeBacklog`."""
 
-from __future__ import annotations
-
 from magnetar import Client
 from tests.broker.protocols.http.rest.world import rest
 

@@ -1,7 +1,5 @@
 """Requests that cannot be served, and those that are merely written oddly."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 

@@ -1,7 +1,5 @@
 """The requests of Pulsar's tools, and the responses that they expect."""
 
-from __future__ import annotations
-
 import json
 
 import aiohttp

@@ -1,7 +1,5 @@
 """`/docs` in headless Chromium."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Requests generated from the OpenAPI document get only responses that it describes."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

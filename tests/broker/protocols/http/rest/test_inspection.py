@@ -1,7 +1,5 @@
 """The routes of search, trace and doctor."""
 
-from __future__ import annotations
-
 from magnetar import Client
 from tests.broker.protocols.http.rest.world import rest
 

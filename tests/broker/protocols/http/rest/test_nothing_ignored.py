@@ -1,7 +1,5 @@
 """A call is carried out as requested, or refused without any change."""
 
-from __future__ import annotations
-
 import pytest
 
 from broker.protocols.http.rest.path_parts import PLACEHOLDER

@@ -1,7 +1,5 @@
 """Pulsar's calls about offloading."""
 
-from __future__ import annotations
-
 import logging
 
 from serverlib.runtime.s3_keys import S3Keys

@@ -1,7 +1,5 @@
 """The OpenAPI document describes exactly the routes that are served."""
 
-from __future__ import annotations
-
 import pytest
 from openapi_spec_validator import validate
 

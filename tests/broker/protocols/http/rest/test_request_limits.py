@@ -1,7 +1,5 @@
 """A wrong or oversized request costs little, and its error does not repeat it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from itertools import chain

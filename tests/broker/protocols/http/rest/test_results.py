@@ -1,7 +1,5 @@
 """The SDK's dataclasses are encoded and described as REST's own models are."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

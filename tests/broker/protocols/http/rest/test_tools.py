@@ -1,7 +1,5 @@
 """The REST API with Terraform, proxies and the audit log."""
 
-from __future__ import annotations
-
 import logging
 from urllib.parse import urljoin
 

@@ -1,7 +1,5 @@
 """A standalone server, administered with curl."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The tests of Pulsar's Go admin client, unmodified. docs/reference/rest.md gives the totals."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

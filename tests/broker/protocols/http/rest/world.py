@@ -1,7 +1,5 @@
 """A client for a broker's REST API on loopback."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
