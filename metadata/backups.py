@@ -1,7 +1,5 @@
 """The records about backups: the running one, the last results, and the deletions that wait."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, fields, replace
@@ -93,7 +91,7 @@ def _progress(part: Any) -> BackupProgress | None:
         return None
     reader = RecordReader.nested("backup", part)
     values: dict[str, Any] = {
-        one.name: reader.number(one.name, 0) if one.type == "int" else reader.text(one.name, "")
+        one.name: reader.number(one.name, 0) if one.type is int else reader.text(one.name, "")
         for one in fields(BackupProgress)
     }
     if values["state"] not in [*BackupState]:

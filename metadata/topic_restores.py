@@ -1,7 +1,5 @@
 """Stores the progress of a cluster's last topic restore, and the ledgers that it is writing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
@@ -38,7 +36,7 @@ def decode_topic_restore(value: bytes) -> TopicRestoreRecord:
     """Raises InvalidFrame if the record is malformed, and NotSupported if its format is newer."""
     reader = RecordReader("topic restore", value)
     nested = RecordReader.nested("progress of a topic restore", reader.take("progress"))
-    readers: dict[object, Callable[[str], Any]] = {"int": nested.number, "str": nested.text}
+    readers: dict[object, Callable[[str], Any]] = {int: nested.number, str: nested.text}
     values: dict[str, Any] = {
         part.name: readers.get(part.type, nested.texts)(part.name) for part in fields(TopicRestore)
     }

@@ -7,8 +7,6 @@ the size and SHA-256 of the *manifest*, which is gzip with one JSON array per li
     ["ledger", ID, TOPIC, ENTRIES, PROPERTIES, [[NAME, BYTES], ...], WHY IT IS LOST]
 """
 
-from __future__ import annotations
-
 import json
 import zlib
 from collections.abc import Iterator, Mapping
@@ -107,7 +105,7 @@ def decode_summary(value: bytes) -> Summary:
     if checksum != _checksum(reader.rest()):
         raise InvalidFrame("the summary of the backup fails its checksum")
     values: dict[str, Any] = {
-        one.name: reader.number(one.name) if one.type == "int" else reader.text(one.name)
+        one.name: reader.number(one.name) if one.type is int else reader.text(one.name)
         for one in fields(Summary)
     }
     return Summary(**values)
