@@ -24,7 +24,9 @@ Modules, in reading order:
 - `spellings`: makes a permission hold under each name of a user or a queue
 - `queue_names`: converts the names of queues and exchanges to those of topics
 - `grants`: caches permissions and revoked tokens for access control
-- `users`: changes and caches stored users
+- `users`: validates the names, groups and access keys of users
+- `user_administration`: creates, changes and deletes stored users
+- `user_cache`: caches stored users for authentication
 - `user_rights`: ends a user's rights with the user, and keeps them from others of its name
 - `ended_sessions`: remembers who has signed out of the console
 - `passwords`: hashes their passwords

@@ -30,7 +30,7 @@ from tenants.acl_index import CREATE, DESCRIBE, TOPIC, AclIndex, CallerAcls
 from tenants.ended_sessions import Session
 from tenants.grants import GrantCache, NamespacePermissions
 from tenants.roles import split_role
-from tenants.users import UserCache
+from tenants.user_cache import UserCache
 
 if TYPE_CHECKING:  # without access control, PyJWT is not imported
     from broker.access.broker_tokens import BrokerTokens

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from broker.api.requests import Principal
 from magnetar.errors import ConnectionFailed
-from tenants.users import UserCache
+from tenants.user_cache import UserCache
 
 MAX_SHARES: Final = 4
 """How many times its share a tenant may have pending, because new sources are still admitted."""

@@ -23,7 +23,7 @@ from metadata.cluster import ClusterKeys
 from metadata.store import MetadataStore
 from tenants.grants import GrantCache
 from tenants.secret_cipher import SecretCipher
-from tenants.users import UserCache
+from tenants.user_cache import UserCache
 
 STORED_PASSWORDS: Final = "passwords of stored users"
 

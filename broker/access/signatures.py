@@ -21,7 +21,7 @@ from magnetar.abridge import quoted
 from magnetar.errors import ConnectionFailed, MagnetarError, NotSupported, Unauthorized
 from magnetar.runtime.clock import Clock
 from tenants.secret_cipher import SecretCipher
-from tenants.users import UserCache
+from tenants.user_cache import UserCache
 
 WRONG_SIGNATURE: Final = (
     "the access key or the secret key is wrong; a tenant's key also needs a namespace of the tenant"

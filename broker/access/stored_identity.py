@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 from magnetar.identity import Identity
 from metadata.users import AccessKeyRecord, UserRecord, Verifier
 from tenants.roles import tenant_role
-from tenants.users import UserCache
+from tenants.user_cache import UserCache
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

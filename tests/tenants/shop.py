@@ -13,7 +13,7 @@ from tenants.acls import AclAdministration
 from tenants.grants import GrantCache
 from tenants.pattern_permissions import PatternAdministration
 from tenants.permissions import PermissionAdministration
-from tenants.users import UserCache
+from tenants.user_cache import UserCache
 
 SALES = "shop/sales"
 ALICE = "tenant:shop/alice"

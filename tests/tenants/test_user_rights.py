@@ -20,7 +20,7 @@ from metadata.tenants import Grant, NamespaceRecord, NamespaceRepository
 from tenants.administration import TenantAdministration
 from tenants.passwords import SCRAM_SHA_256, derive_verifier
 from tenants.shared_settings import SharedSettings
-from tenants.users import UserAdministration
+from tenants.user_administration import UserAdministration
 from tests.tenants.shop import ALICE, SALES, Shop
 
 KINDS = ("grant", "topic", "administrator", "acl", "patterns")

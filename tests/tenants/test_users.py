@@ -12,7 +12,8 @@ from metadata.tenants import TenantRepository
 from tenants.administration import TenantAdministration
 from tenants.passwords import SCRAM_SHA_256, SCRAM_SHA_512, derive_verifier
 from tenants.tenant_limits import TenantLimitAdministration
-from tenants.users import UserAdministration, UserCache
+from tenants.user_administration import UserAdministration
+from tenants.user_cache import UserCache
 
 
 @pytest.fixture
@@ -112,7 +113,7 @@ async def test_a_plain_name_means_the_clusters_user_first(users, session) -> Non
 
 
 async def test_unknown_names_take_no_entry_and_no_watch(users, session, monkeypatch) -> None:
-    monkeypatch.setattr("tenants.users.MAX_CACHED", 1_100)
+    monkeypatch.setattr("tenants.user_cache.MAX_CACHED", 1_100)
     await users.create("shop", "alice", "pw")
     cache, watched, changes, watch = UserCache(session), [], [], session.watch
     monkeypatch.setattr(session, "watch", lambda path, to: watched.append(path) or watch(path, to))

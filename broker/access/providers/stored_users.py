@@ -13,7 +13,7 @@ from magnetar.topic import DEFAULT_TENANT
 from metadata.users import Password, UserRecord, Verifier
 from tenants.imported_hashes import matcher_of
 from tenants.passwords import HASH_NAMES, ITERATIONS, SALT_BYTES, derive_verifier
-from tenants.users import UserCache
+from tenants.user_cache import UserCache
 
 
 class StoredUsersProvider(PasswordProvider):

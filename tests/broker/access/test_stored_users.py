@@ -35,7 +35,8 @@ from magnetar.runtime.clock import SystemClock
 from metadata import paths
 from server.tools.metadata_transfer import _read_all
 from tenants.imported_hashes import matcher_of
-from tenants.users import UserAdministration, UserCache
+from tenants.user_administration import UserAdministration
+from tenants.user_cache import UserCache
 from tenants.users_file import hash_of
 from tests.broker.access.guarded import KEY, ORDERS, access, bearer, client, get, prepare
 from tests.broker.access.passwords import MOSQUITTO_6, PATIENT, role_of

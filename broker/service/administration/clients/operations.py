@@ -9,7 +9,7 @@ from tenants.acls import AclAdministration
 from tenants.pattern_permissions import PatternAdministration
 from tenants.permissions import PermissionAdministration
 from tenants.spellings import check_holders
-from tenants.users import UserAdministration
+from tenants.user_administration import UserAdministration
 
 
 def one_place(tenant: str = "", namespace: str = "", topic: str = "") -> Resource:

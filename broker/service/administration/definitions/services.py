@@ -12,7 +12,7 @@ from tenants.administration import TenantAdministration
 from tenants.labels import LabelAdministration
 from tenants.pattern_permissions import PatternAdministration
 from tenants.permissions import PermissionAdministration
-from tenants.users import UserAdministration
+from tenants.user_administration import UserAdministration
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from broker.service.broker import Broker
 from metadata.store import MetadataStore
 from tenants.policies import TopicPolicies
 from tenants.policy_view import PolicyView
-from tenants.users import UserAdministration
+from tenants.user_administration import UserAdministration
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ from magnetar.abridge import quoted
 from magnetar.admin.transport import Transport
 from magnetar.admin.users import Users
 from magnetar.errors import MagnetarError
-from tenants.users import UserAdministration
+from tenants.user_administration import UserAdministration
 
 
 class AccessComparison:

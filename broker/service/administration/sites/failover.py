@@ -27,7 +27,7 @@ from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument, MagnetarError
 from tenants.administration import TenantAdministration
 from tenants.shared_settings import POLICY
-from tenants.users import UserAdministration
+from tenants.user_administration import UserAdministration
 
 MAX_GAPS: Final = 100
 ACKNOWLEDGEMENT_WAITS_S: Final = (0.1, 0.4, 1.5)

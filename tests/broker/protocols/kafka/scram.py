@@ -8,7 +8,7 @@ import pytest
 
 from broker.protocols.kafka.messages import cluster
 from tenants.passwords import HASH_NAMES, SCRAM_SHA_512
-from tenants.users import UserAdministration
+from tenants.user_administration import UserAdministration
 from tests.broker.access.guarded import access, prepare
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected

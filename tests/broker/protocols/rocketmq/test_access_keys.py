@@ -27,7 +27,8 @@ from magnetar.runtime.clock import SystemClock
 from metadata.users import UserRepository
 from server.tools.metadata_transfer import _read_all
 from tenants.secret_cipher import SecretCipher
-from tenants.users import UserAdministration, UserCache
+from tenants.user_administration import UserAdministration
+from tenants.user_cache import UserCache
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import KEY, access, bearer, client, prepare
 from tests.broker.protocols.rocketmq.raw import Refused
