@@ -45,7 +45,8 @@ from ledger.bookie_client import FramedBookieClient
 from ledger.driver import LedgerStore
 from magnetar.authentication import Authentication
 from magnetar.errors import MagnetarError, ResourceInUse
-from magnetar.links.connection import Connections, ConnectionSettings
+from magnetar.links.connection import Connections
+from magnetar.links.connection_settings import ConnectionSettings
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock

@@ -11,7 +11,8 @@ from broker.peers.directory import CALL_S, PeerDirectory
 from magnetar.admin.admin import Admin
 from magnetar.admin.any_broker import AnyBroker
 from magnetar.authentication import AuthenticationToken
-from magnetar.links.connection import Connections, ConnectionSettings
+from magnetar.links.connection import Connections
+from magnetar.links.connection_settings import ConnectionSettings
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
@@ -53,7 +54,7 @@ class PeerLinks:
         return self._open[name][1]
 
     def failure_since(self, name: str, time_s: float) -> str:
-        return self._open[name][1].failure_since(time_s) if name in self._open else ""
+        return self._open[name][1].retries.failure_since(time_s) if name in self._open else ""
 
     def admin(self, name: str) -> Admin:
         """Return an admin client for a peer. Raises ResourceNotFound for an unknown peer."""

@@ -47,7 +47,8 @@ from magnetar.interceptors import (
     select_interceptors,
 )
 from magnetar.links.backoff import MAX_BACKOFF_MS
-from magnetar.links.connection import Connections, ConnectionSettings
+from magnetar.links.connection import Connections
+from magnetar.links.connection_settings import ConnectionSettings
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.topic_watch import TopicWatches
 from magnetar.links.trust import ClientTls
@@ -316,7 +317,7 @@ class Client(Handling, Closable):
         if prefixed := prefixed_in(schema):
             await prefixed.register(self._connections, name, only_check=True)
         registration = partial(prefixed.register, self._connections, name) if prefixed else None
-        layout = await self._connections.layout(name, opens=True)
+        layout = await self._connections.lookup.layout(name, opens=True)
         if not layout.partitions:
             single: Producer[Any] = make(name, InterceptedProducer if chain else Producer)
             return await self._open(configured(single, chain, schema), registration)
@@ -792,7 +793,7 @@ class Client(Handling, Closable):
             InvalidTopicName: The name is invalid.
             TopicNotFound: The topic does not exist and is not created automatically.
         """
-        return (await self._connections.layout(self._topic(topic))).partitions
+        return (await self._connections.lookup.layout(self._topic(topic))).partitions
 
     def transaction(self, timeout: timedelta | float = TIMEOUT_S) -> Transaction:
         """Return a new transaction, which begins with its first send or acknowledgement.
@@ -874,7 +875,7 @@ class Client(Handling, Closable):
         A missing topic is normally created. If `must_exist` is true, TopicNotFound is raised
         instead.
         """
-        return await self._connections.count_partitions(name, must_exist=must_exist)
+        return await self._connections.lookup.count_partitions(name, must_exist=must_exist)
 
     def _queue(self, name: TopicName, size: int | None, schema: Schema | None) -> ReceiveQueue:
         check_size(size)

@@ -161,12 +161,12 @@ async def _redrive_other_sites(
     problems = []
     for site in connections.to_each_site():
         try:
-            if site.addresses != served:
+            if site.url.addresses != served:
                 total = await _redrive_site(site, topic, options, total or before, on_progress)
         except TopicNotFound:
             continue
         except (ConnectionFailed, OperationTimeout) as error:
-            problems.append(f"{','.join(site.addresses)}: {error}")
+            problems.append(f"{','.join(site.url.addresses)}: {error}")
         finally:
             await site.close()
     if problems:
@@ -189,7 +189,7 @@ async def _redrive_site(
     partitions = 0
     if topic.partition < 0 and topic.persistent:
         deadline_s = connections.clock.monotonic_s() + connections.settings.operation_timeout_s
-        partitions = await connections.partitions_of(topic.full, deadline_s, must_exist=True)
+        partitions = await connections.lookup.partitions_of(topic.full, deadline_s, must_exist=True)
     for one in [*map(topic.with_partition, range(partitions))] or [topic]:
         left = max(options.max_messages - total.moved, 0)
         if options.max_messages and not left:
@@ -216,7 +216,7 @@ async def _redrive_topic(
     ConnectionFailed, which says how many messages were moved.
     """
     calls = OwnerCalls(connections, topic)
-    attempts, retries = connections.attempts_for(), connections.credential_retries()
+    attempts, retries = connections.retries.attempts_for(), connections.retries.credential_retries()
     while True:
         attempt = _Attempt(before)
         reported = calls.unreachable

@@ -87,7 +87,7 @@ async def test_the_first_subscription_of_a_new_topic_uses_the_id_that_the_load_r
 
 async def test_a_producer_and_a_consumer_each_need_one_lookup(counted, monkeypatch):
     cluster, counts = counted
-    monkeypatch.setattr("magnetar.links.connection.OPENS_WITHIN_S", 3_600)
+    monkeypatch.setattr("magnetar.links.owner_lookup.OPENS_WITHIN_S", 3_600)
     async with client_of(cluster) as client:
         await client.create_producer("orders")
         await client.subscribe("orders", "s")

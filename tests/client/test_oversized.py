@@ -65,7 +65,7 @@ def test_any_oversized_error_keeps_its_problem_and_its_remedy():
 
 
 def test_a_request_above_the_frame_size_is_not_sent(url, monkeypatch):
-    monkeypatch.setattr("magnetar.links.connection.MAX_FRAME_BYTES", 1_000)
+    monkeypatch.setattr("magnetar.links.broker_channels.MAX_FRAME_BYTES", 1_000)
     long = "a=1 OR " * 200 + "a=1"
 
     with Client(url) as client:

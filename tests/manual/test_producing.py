@@ -83,7 +83,7 @@ async def test_a_refused_lookup_does_not_disconnect_an_exclusive_producer(
     with monkeypatch.context() as patch:
         patch.setattr(server.node.broker.parts.membership, "stopping", True)
         with pytest.raises(ConnectionFailed, match="leaving"):
-            await client._connections.owner_of("other")
+            await client._connections.lookup.owner_of("other")
 
     await asyncio.gather(*(leader.send(b"%d" % n, partition_key=key_of(n)) for n in range(10)))
     assert [*topic.publishing.producers.values()] == [session]

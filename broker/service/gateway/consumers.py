@@ -154,7 +154,7 @@ class Consumers:
             is_group_member=wanted.is_group_member,
             whole_topic=wanted.all_topics is not None,  # so that the owner asks for the filters
         )
-        partitions = partial(connections.count_partitions, topic)
+        partitions = partial(connections.lookup.count_partitions, topic)
         kind = GroupPuller if wanted.is_group_member else PullConsumer
         puller: PullConsumer = kind(connections, topic, partitions, options, 0)
         if isinstance(puller, GroupPuller):

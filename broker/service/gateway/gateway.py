@@ -58,10 +58,10 @@ class Gateway:
     ) -> None:
         def new_direct_client() -> Client:
             client = new_client()
-            client._connections.own_broker = own_broker
+            client._connections.channels.own_broker = own_broker
             return client
 
-        connections.own_broker = own_broker
+        connections.channels.own_broker = own_broker
         self.broker = broker
         self.limits = broker.settings.gateway
         self.producers = Producers(

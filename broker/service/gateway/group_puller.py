@@ -52,7 +52,7 @@ class GroupPuller(PullConsumer[bytes]):
             tried.update(names)
             for name in names:
                 topic = TopicName.parse(name)
-                count = partial(self._connections.count_partitions, topic, must_exist=True)
+                count = partial(self._connections.lookup.count_partitions, topic, must_exist=True)
                 other = GroupPuller(self._connections, topic, count, self._options, 0)
                 with suppress(*_REFUSALS):  # the member cannot receive from that topic either
                     await other.open(self._connections.clock.monotonic_s())

@@ -13,9 +13,9 @@ from magnetar.errors import (
     ResourceNotFound,
     TopicNotFound,
 )
-from magnetar.links.connection import REPLICATE
 from magnetar.links.multiplexing import MultiplexedStream
 from magnetar.links.stream import Stream
+from magnetar.links.stream_opener import REPLICATE
 from magnetar.topic import TopicName
 from magnetar.wire import admin_pb2
 from magnetar.wire import broker_pb2 as pb
@@ -120,7 +120,7 @@ class SdkDialer:
             return True
 
         connections = self._links.connections(opening.receiver)
-        link = await connections.open_stream(
+        link = await connections.streams.open_stream(
             opening.topic,
             REPLICATE,
             first_frame,

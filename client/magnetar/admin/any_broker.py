@@ -43,7 +43,10 @@ class AnyBroker:
     async def call(self, method: str, request: Message) -> bytes:
         """Send the request and return the reply, retrying until the operation timeout."""
         self._connections.default_namespace.change(request)
-        attempts, retries = self._connections.attempts_for(), self._connections.credential_retries()
+        attempts, retries = (
+            self._connections.retries.attempts_for(),
+            self._connections.retries.credential_retries(),
+        )
         frame = request.SerializeToString()
         while True:
             try:
@@ -69,7 +72,7 @@ class AnyBroker:
         addresses = (
             self._connections.sites.addresses_for(self._namespace)
             if self._namespace
-            else self._connections.addresses
+            else self._connections.url.addresses
         )
         for offset in range(len(addresses)):
             seed = (self._next_seed + offset) % len(addresses)
@@ -88,20 +91,20 @@ class AnyBroker:
         connections = self._connections
         may_repeat = True
         try:
-            async with connections.any_broker(listed) as (address, channel):
+            async with connections.channels.any_broker(listed) as (address, channel):
                 if not METHODS[method].is_repeatable:
-                    await connections.reconnect_if_lost(channel, address)
+                    await connections.channels.reconnect_if_lost(channel, address)
                     may_repeat = False
                 timeout_s = attempts.limit_s(connections.settings.operation_timeout_s)
                 sending_s = 0.0
                 if self._is_bulk and may_repeat:
                     timeout_s = BULK_REPLY_S
                     sending_s = len(frame) / SLOWEST_RATE_BYTES  # a probe waits behind the request
-                reply = connections.call_on(
+                reply = connections.channels.call_on(
                     channel, address, f"/{SERVICE}/{method}", frame, timeout_s
                 )
                 if may_repeat:
-                    reply = connections.unless_frozen(
+                    reply = connections.channels.unless_frozen(
                         address,
                         reply=reply,
                         responds=lambda within_s: responds(channel, within_s + sending_s),
@@ -120,11 +123,11 @@ class AnyBroker:
             reported.code == broker_pb2.UNAVAILABLE and METHODS[method].is_repeatable
         )
         if again:
-            connections.brokers.failed(address)
+            connections.channels.brokers.failed(address)
             return to_exception(reported)
         if reported.code not in (broker_pb2.UNAUTHORIZED, broker_pb2.UNAVAILABLE):
-            connections.brokers.responded(address)
-            await connections.brokers.until_refreshed(address)
+            connections.channels.brokers.responded(address)
+            await connections.channels.brokers.until_refreshed(address)
         return response
 
 

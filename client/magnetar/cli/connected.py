@@ -57,7 +57,7 @@ def choose_site(client: Client, topic: TopicName) -> None:
     """Find the active site before anything is opened there. Raises TopicNotFound."""
     connections = client._client._connections
     if connections.sites.several:
-        client._run(connections.layout(topic.base, must_exist=True))
+        client._run(connections.lookup.layout(topic.base, must_exist=True))
 
 
 def warn_of_new_topics(

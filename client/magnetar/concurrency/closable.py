@@ -7,11 +7,16 @@ from types import TracebackType
 from typing import Any, Protocol, Self
 
 
-class _Connections(Protocol):
+class _EventLoop(Protocol):
     @property
-    def loop_is_gone(self) -> bool: ...
+    def is_gone(self) -> bool: ...
 
     def enter(self) -> None: ...
+
+
+class _Connections(Protocol):
+    @property
+    def event_loop(self) -> _EventLoop: ...
 
 
 class _Connected(Protocol):
@@ -31,8 +36,8 @@ def in_own_loop[One: _Connected](
 
     @wraps(close)
     async def closing(self: One) -> None:
-        if not self._connections.loop_is_gone:
-            self._connections.enter()
+        if not self._connections.event_loop.is_gone:
+            self._connections.event_loop.enter()
             await close(self)
 
     return closing

@@ -1,7 +1,13 @@
 """Connections to brokers: topic lookups, streams, retries and reconnection.
 
 - `service_url`: parses `magnetar://` URLs.
-- `connection`: finds the owner of a topic and opens streams to it.
+- `connection_settings`: the timeouts, credentials and routing options.
+- `connection`: creates and closes the five parts that follow.
+- `broker_channels`: connects to brokers, checks them with a handshake, and makes calls.
+- `owner_lookup`: looks up the owner and the partitions of a topic.
+- `stream_opener`: opens streams to owners, and renews their credentials.
+- `retries`: the timeouts, backoff and credential retries of operations.
+- `event_loop`: checks that a client is used only in one event loop.
 - `lookup_calls`: sends concurrent lookups to a broker in one call.
 - `stream`: a stream of frames, and the translation of gRPC's errors.
 - `failure_texts`: puts gRPC's connection errors into plain words.

@@ -26,6 +26,7 @@ class KeptLink(ABC):
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
+        self._event_loop = connections.event_loop
         self._cluster: int | None = None
         """The value of `Sites.cluster_of` when the latest stream was opened.
 
@@ -127,7 +128,7 @@ class KeptLink(ABC):
             raise
 
     async def _serve_streams(self) -> None:
-        backoff = self._connections.backoff()
+        backoff = self._connections.retries.backoff()
         while True:
             if self._stream is None:
                 self._stream = await self._reconnect()

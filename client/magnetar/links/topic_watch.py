@@ -50,7 +50,7 @@ class WatchStream:
         self._failed = failed
         self._stream: Stream | None = None
         self._reopening = self._responded = False
-        self._credential_retries = connections.credential_retries()
+        self._credential_retries = connections.retries.credential_retries()
         self._task = asyncio.get_running_loop().create_task(
             self._run(), name="magnetar watch of topics"
         )
@@ -69,7 +69,7 @@ class WatchStream:
 
     async def _run(self) -> None:
         clock = self._connections.clock
-        backoff = self._connections.backoff()
+        backoff = self._connections.retries.backoff()
         while True:
             try:
                 await self._follow(backoff)
@@ -95,14 +95,16 @@ class WatchStream:
         self._reopening = responded = False
         request = self._request()
         request.keep_alive_ms = self._connections.settings.keep_alive_ms
-        stream = await self._connections.open_watch(request.namespace, request.SerializeToString())
+        stream = await self._connections.streams.open_watch(
+            request.namespace, request.SerializeToString()
+        )
         try:
             self._stream = stream
-            frame = await self._connections.unless_frozen(
+            frame = await self._connections.channels.unless_frozen(
                 stream.address, reply=stream.read(), responds=stream.broker_responds
             )
             first = _parsed(frame)
-            self._connections.brokers.responded(stream.address)
+            self._connections.channels.brokers.responded(stream.address)
             self._responded = responded = True
             self._credential_retries.succeeded()
             backoff.reset()
@@ -112,7 +114,7 @@ class WatchStream:
             )
         except RETRYABLE as error:
             if not responded and not self._reopening:
-                self._connections.failed(stream.address, error)
+                self._connections.channels.failed(stream.address, error)
             raise
         finally:
             self._stream = None

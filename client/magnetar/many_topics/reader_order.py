@@ -73,7 +73,7 @@ class ReaderOrder:
             await asyncio.gather(self._passing, return_exceptions=True)
 
     async def _pass(self, epoch: int) -> None:
-        backoff = self._connections.backoff()
+        backoff = self._connections.retries.backoff()
         while self._members.merged.end is None:
             try:
                 await self._members.refresh()  # an earlier epoch may have had more partitions

@@ -65,7 +65,9 @@ class TopicMembers[Link: ConsumerLink]:
         """Called with each single-topic consumer or reader once it is open, before its first
         message.
         """
-        self.merged: MergedReceive[Link] = MergedReceive(self._on_link_error, connections.enter)
+        self.merged: MergedReceive[Link] = MergedReceive(
+            self._on_link_error, connections.event_loop.enter
+        )
         self.merged.has_all_links = self._has_all_links
         self.links: dict[str, Link] = {}
         """The single-topic consumers or readers, by the full name of their topic or partition.
@@ -210,7 +212,7 @@ class TopicMembers[Link: ConsumerLink]:
             if name.partition >= 0 or not name.persistent:
                 return 0
             async with semaphore:
-                return await self._connections.partitions_of(name.full, deadline_s)
+                return await self._connections.lookup.partitions_of(name.full, deadline_s)
 
         counts = await asyncio.gather(*map(find, names))
         for name, count in zip(names, counts, strict=True):
@@ -224,7 +226,7 @@ class TopicMembers[Link: ConsumerLink]:
         async def count(full: str) -> None:
             async with semaphore:
                 with suppress(TopicNotFound):  # its links report that
-                    found = await self._connections.layout_of(
+                    found = await self._connections.lookup.layout_of(
                         full, self._deadline_s(), must_exist=True
                     )
                     if found.epoch:

@@ -21,10 +21,11 @@ from magnetar.errors import (
     OperationTimeout,
     SiteChanged,
 )
-from magnetar.links.connection import CONSUME, Connections
+from magnetar.links.connection import Connections
 from magnetar.links.kept_link import KeptLink
 from magnetar.links.reply_timeout import ReplyTimeout
 from magnetar.links.stream import LinkLost, Stream
+from magnetar.links.stream_opener import CONSUME
 from magnetar.message import Message, cluster_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.offer import Offer
@@ -316,7 +317,7 @@ class ConsumerLink(KeptLink):
 
         Raises OperationTimeout. No message is lost if this is cancelled.
         """
-        self._connections.enter()
+        self._event_loop.enter()
         queue = self._queue
         try:
             async with asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000):
@@ -353,7 +354,7 @@ class ConsumerLink(KeptLink):
 
         Raises the broker's error, or OperationTimeout after the client's operation timeout.
         """
-        self._connections.enter()
+        self._event_loop.enter()
         if self._end is not None:
             raise self._end
         request_id = self._next_request_id()
@@ -415,7 +416,7 @@ class ConsumerLink(KeptLink):
     async def _connect(
         self, deadline_s: float | None, retry: tuple[type[MagnetarError], ...]
     ) -> Stream:
-        return await self._connections.open_stream(
+        return await self._connections.streams.open_stream(
             self.topic,
             CONSUME,
             self._first_frame,
@@ -484,7 +485,7 @@ class ConsumerLink(KeptLink):
             try:
                 return await self._connect(None, RETRYABLE)
             except ConsumerBusy as error:
-                attempts = attempts or self._connections.attempts_for(
+                attempts = attempts or self._connections.retries.attempts_for(
                     self._connections.settings.operation_timeout_s
                 )
                 await attempts.failed(error)

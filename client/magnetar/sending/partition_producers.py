@@ -234,7 +234,7 @@ class PartitionProducers:
         connections, topic = self._connections, self._topic.full
         backoff = Backoff(connections.random, POLL_S, POLL_MAX_S)
         while connections.clock.monotonic_s() < deadline_s:
-            layout = await connections.layout_of(topic, deadline_s, must_exist=True)
+            layout = await connections.lookup.layout_of(topic, deadline_s, must_exist=True)
             if not layout.partitions:
                 raise TopicNotFound(f"{topic} was deleted, and created again without partitions")
             if not layout.changing:

@@ -92,6 +92,7 @@ class PartitionedProducer[Content = bytes](Closable):
         layout: TopicLayout | None = None,
     ) -> None:
         self._connections = connections
+        self._event_loop = connections.event_loop
         self._topic = topic
         self._schedule = TopicSchedule(connections, topic.full)
         self._partitions = PartitionProducers(
@@ -459,7 +460,7 @@ class PartitionedProducer[Content = bytes](Closable):
     async def flush(self) -> None:
         """Wait until all messages sent so far are durable in all partitions; see
         `Producer.flush`."""
-        self._connections.enter()
+        self._event_loop.enter()
         await self._partitions.settle(Producer._all_settled)
         self._partitions.failures.raise_first()
 

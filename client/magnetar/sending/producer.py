@@ -28,10 +28,11 @@ from magnetar.errors import (
     ProducerQueueFull,
     SequenceOverlap,
 )
-from magnetar.links.connection import PRODUCE, Connections
+from magnetar.links.connection import Connections
 from magnetar.links.kept_link import KeptLink
 from magnetar.links.multiplexing import MultiplexedStream
 from magnetar.links.stream import Stream
+from magnetar.links.stream_opener import PRODUCE
 from magnetar.schedule_key import with_schedule_key
 from magnetar.scheduled_id import ScheduledId
 from magnetar.schema import Schema
@@ -300,7 +301,7 @@ class Producer[Content = bytes](KeptLink, Closable):
         if payload is TOMBSTONE:
             options = self._tombstone_options(options)
         if self._waker is not None:
-            self._connections.enter()
+            self._event_loop.enter()
         if transaction is not None:
             check_open(transaction, self._connections)
         batch = self._core.add(payload, options, sequence_id, transaction)
@@ -374,7 +375,7 @@ class Producer[Content = bytes](KeptLink, Closable):
             MagnetarError: The producer is closed, or has ended with this error.
         """
         properties = with_clusters(properties, replication_clusters)
-        self._connections.enter()
+        self._event_loop.enter()
         given = options_of(
             self._connections.clock,
             properties,
@@ -540,7 +541,7 @@ class Producer[Content = bytes](KeptLink, Closable):
                 applies after the producer has ended. `Ticket.error` shows which messages failed.
                 The errors of a transaction's messages are raised by its `commit` instead.
         """
-        self._connections.enter()
+        self._event_loop.enter()
         await self._all_settled()
         self._failures.raise_first()
 
@@ -598,7 +599,7 @@ class Producer[Content = bytes](KeptLink, Closable):
     async def _connect(
         self, deadline_s: float | None, retry: tuple[type[MagnetarError], ...]
     ) -> Stream:
-        return await self._connections.open_stream(
+        return await self._connections.streams.open_stream(
             self.topic,
             PRODUCE,
             self._first_frame,

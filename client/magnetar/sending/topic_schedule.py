@@ -70,7 +70,7 @@ class TopicSchedule:
 
         name = TopicName.parse(self._topic)
         if self._connections.sites.several:
-            await self._connections.layout(name.base)  # a lookup notices a failover
+            await self._connections.lookup.layout(name.base)  # a lookup notices a failover
         if self._made is None:
             self._made = Schedule(AnyBroker(self._connections, f"{name.tenant}/{name.namespace}"))
         return self._made

@@ -122,7 +122,7 @@ class Client(Closable):
         In that case the client is unusable. A client that had not connected before the fork still
         works in the child process.
         """
-        return super()._created_before_fork and self._client._connections.used
+        return super()._created_before_fork and self._client._connections.event_loop.used
 
     @property
     def admin(self) -> Admin:

@@ -52,14 +52,14 @@ class CoordinatorCalls:
         await self._call("EndTransaction", request)
 
     async def _call(self, method: str, request: Message) -> pb.TransactionReply:
-        return await self._connections.with_valid_credentials(
+        return await self._connections.retries.with_valid_credentials(
             partial(self._with_retries, method, request.SerializeToString())
         )
 
     async def _with_retries(self, method: str, frame: bytes) -> pb.TransactionReply:
         connections, addresses = self._connections, self._addresses
-        attempts = connections.attempts_for()
-        first = seed = connections.next_seed
+        attempts = connections.retries.attempts_for()
+        first = seed = connections.lookup.next_seed
         while True:
             address = addresses[seed % len(addresses)]
             try:
@@ -68,20 +68,20 @@ class CoordinatorCalls:
                 seed += 1
                 await attempts.failed(error, again_at_once=seed - first < len(addresses))
             else:
-                connections.next_seed = seed % len(addresses)
+                connections.lookup.next_seed = seed % len(addresses)
                 return reply
 
     async def _call_at(
         self, listed: str, method: str, frame: bytes, limit_s: Callable[[float], float]
     ) -> pb.TransactionReply:
         connections = self._connections
-        async with connections.any_broker(listed) as (address, channel):
+        async with connections.channels.any_broker(listed) as (address, channel):
             timeout_s = limit_s(connections.settings.attempt_timeout_s)
-            response = await connections.call_on(
+            response = await connections.channels.call_on(
                 channel, address, SERVICE + method, frame, timeout_s
             )
             reply = reply_of(response)
-        connections.brokers.responded(address)
+        connections.channels.brokers.responded(address)
         return reply
 
 

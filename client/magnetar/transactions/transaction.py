@@ -96,7 +96,7 @@ class Transaction:
             OperationTimeout: No broker confirmed the commit within the operation timeout.
             TransactionNotFound: The cluster no longer knows how the transaction ended.
         """
-        self._connections.enter()
+        self._connections.event_loop.enter()
         if self._committed:
             return
         if self._committing is None or self._committing.done():
@@ -113,7 +113,7 @@ class Transaction:
         Raises:
             InvalidArgument: `commit` has committed the transaction, or may have.
         """
-        self._connections.enter()
+        self._connections.event_loop.enter()
         if self._commit_sent:
             how = "is committed" if self._committed else "may be committed; call commit() again"
             raise InvalidArgument(f"cannot abort the transaction: it {how}")
@@ -312,7 +312,7 @@ def check_open(transaction: Transaction, connections: Connections) -> None:
             "invalid transaction: it must come from `transaction()` of the client that created"
             " this producer or consumer"
         )
-    connections.enter()
+    connections.event_loop.enter()
     if transaction._aborting is not None:
         raise transaction._aborted_error()
     if transaction._commit_sent:

@@ -373,7 +373,7 @@ class App:
             stack.callback(setattr, self, "_client", None)
             client = self._client = self._client_factory(service_url)
             client._connections.default_namespace = home
-            client._connections.announce_app(self._version)
+            client._connections.channels.announce_app(self._version)
             await stack.enter_async_context(client)
             publisher = Publisher(client)
             stack.push_async_callback(publisher.close)

@@ -81,7 +81,10 @@ class FunctionListener(Listener, ABC):
         self._named_lines: set[str | None] = set()
         """The lines that have a result with a schedule key that is not stored yet."""
         self._client, self._publisher, self._output = client, publisher, output
-        self._clock, self._backoff = client._connections.clock, client._connections.backoff()
+        self._clock, self._backoff = (
+            client._connections.clock,
+            client._connections.retries.backoff(),
+        )
         self._queue: deque[Handled] = deque()
         self._queued_bytes = 0
         self._taken: list[Handled] = []

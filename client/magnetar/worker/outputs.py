@@ -293,7 +293,7 @@ class Publisher:
                 raise failure[1]
             warn_of_retry(failure, attempt)
             on_retry()
-            backoff = backoff or self._connections.backoff()
+            backoff = backoff or self._connections.retries.backoff()
             await self._connections.clock.sleep(backoff.next_s())
 
     async def _check(self, outputs: list[Encoded]) -> Failure | None:

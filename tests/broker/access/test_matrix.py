@@ -24,7 +24,8 @@ from broker.protocols.rpc.operations import OPERATIONS
 from broker.service.administration.operation import operation_of
 from magnetar.entry import Formats
 from magnetar.errors import InvalidArgument
-from magnetar.links.connection import LOOKUP_TOPICS, MULTIPLEX
+from magnetar.links.owner_lookup import LOOKUP_TOPICS
+from magnetar.links.stream_opener import MULTIPLEX
 from magnetar.wire import admin_pb2, broker_pb2
 from magnetar.wire.frames import decode_multiplex
 from tests.broker.access.guarded import access, bearer, client, prepare

@@ -4,7 +4,6 @@ import asyncio
 import re
 import time
 from contextlib import AsyncExitStack
-from dataclasses import replace
 from itertools import count
 from types import SimpleNamespace
 
@@ -27,6 +26,7 @@ from tests.broker.access.open_connections import admitted
 from tests.broker.tls_clients import client as tls_client
 from tests.broker.tls_clients import topic_of
 from tests.certificates import Authority
+from tests.support.connection_settings import change_connection_settings
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
@@ -92,8 +92,7 @@ async def start(made, monkeypatch):
             found.app = await enter(
                 client(nodes[-1], authentication=AuthenticationToken(found.supply), **arguments)
             )
-            connections = found.app._connections
-            connections.settings = replace(connections.settings, only_listed=True)
+            change_connection_settings(found.app, only_listed=True)
             return found
 
         yield start
@@ -162,7 +161,7 @@ async def test_a_certificate_is_renewed_on_open_streams(made, tmp_path, monkeypa
         assert not first.session.closed
         assert old not in [one.principal.current.credentials for one in admitted(node, role="root")]
         await producer.close()
-        await eventually(lambda: not app._connections._channels._retired)
+        await eventually(lambda: not app._connections.channels.pool._retired)
 
 
 async def renewal(node, authorization, **fields):
@@ -335,8 +334,7 @@ async def test_late_credentials_end_nothing(start, meanwhile, monkeypatch):
 async def test_credentials_that_stay_invalid_end_the_consumer(start):
     it = await start(renews=False)
     consumer = await it.app.subscribe(it.topic, "s")
-    connections = it.app._connections
-    connections.settings = replace(connections.settings, operation_timeout_s=0.1)
+    change_connection_settings(it.app, operation_timeout_s=0.1)
     await it.lapse(token(exp=1))
     with pytest.raises(Unauthorized, match="expired"):
         await consumer.receive(WAIT_MS)

@@ -23,7 +23,8 @@ async def test_a_broker_that_is_down_does_not_hide_the_cause(
     errors = {"up": ConnectionFailed("too few bookies"), "down": LinkLost("connection refused")}
     try_broker = AsyncMock(side_effect=lambda address, *_: errors[address])
     monkeypatch.setattr(AnyBroker, "_try_broker", try_broker)
-    connections = Mock(addresses=addresses, attempts_for=lambda: Mock(failed=give_up))
+    retries = Mock(attempts_for=lambda: Mock(failed=give_up))
+    connections = Mock(url=Mock(addresses=addresses), retries=retries)
 
     with pytest.raises(ConnectionFailed, match="too few bookies"):
         await AnyBroker(connections).call("DeleteCluster", pb.ClusterRequest())
@@ -37,7 +38,7 @@ async def test_a_change_goes_to_another_broker_if_the_connection_was_lost_before
         address = str(first.address)
         async with Client(f"magnetar://{address},{second.address}") as client:
             await client.admin.tenants.create("before")
-            channels = client._connections._channels
+            channels = client._connections.channels.pool
             assert channels.is_connected(address)
             await end(cluster, "first")
             await eventually(lambda: not channels.is_connected(address))

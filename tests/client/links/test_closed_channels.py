@@ -9,8 +9,8 @@ import pytest
 
 from magnetar import Client, sync
 from magnetar.errors import MagnetarError
-from magnetar.links.connection import PRODUCE
 from magnetar.links.stream import LinkLost, Stream
+from magnetar.links.stream_opener import PRODUCE
 from server.local.ports import LOOPBACK
 from tests.support.waiting import eventually
 

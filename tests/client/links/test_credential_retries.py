@@ -6,7 +6,8 @@ import pytest
 
 from magnetar import AuthenticationToken
 from magnetar.errors import OperationTimeout, Unauthorized
-from magnetar.links.connection import Connections, ConnectionSettings
+from magnetar.links.connection import Connections
+from magnetar.links.connection_settings import ConnectionSettings
 from magnetar.links.service_url import ServiceUrl
 
 DEADLINE_S = 30.0
@@ -29,7 +30,7 @@ async def test_an_attempt_that_the_deadline_cut_short_does_not_hide_an_expired_t
     clock = SteppedClock()
     settings = ConnectionSettings(authentication=AuthenticationToken(lambda: "token"))
     connections = Connections(ServiceUrl.parse("magnetar://127.0.0.1"), settings, clock, Random(1))
-    connections._was_accepted = True
+    connections.retries.was_accepted = True
 
     async def attempt():
         if clock.now_s < silent_from_s:
@@ -38,4 +39,4 @@ async def test_an_attempt_that_the_deadline_cut_short_does_not_hide_an_expired_t
         raise OperationTimeout("no response")
 
     with pytest.raises(raised):
-        await connections.with_valid_credentials(attempt, DEADLINE_S)
+        await connections.retries.with_valid_credentials(attempt, DEADLINE_S)

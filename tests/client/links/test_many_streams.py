@@ -38,7 +38,7 @@ async def test_one_client_takes_as_many_connections_as_it_needs(strict: MemoryCl
 
         # A call failed on one of the connections: those that work go on.
         opened = strict.brokers[0].streams_opened  # a busy server has some opened twice
-        client._connections.forget(strict.owner)
+        client._connections.channels.forget(strict.owner)
         await asyncio.gather(*(producer.send(b"y") for producer in producers))
         assert strict.brokers[0].streams_opened == opened
 

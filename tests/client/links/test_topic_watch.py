@@ -10,7 +10,8 @@ import grpc
 import pytest
 
 from magnetar.errors import InvalidArgument, MagnetarError, NotSupported
-from magnetar.links.connection import Connections, ConnectionSettings
+from magnetar.links.connection import Connections
+from magnetar.links.connection_settings import ConnectionSettings
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.topic_watch import TopicWatches
 from magnetar.runtime.clock import SystemClock

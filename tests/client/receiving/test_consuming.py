@@ -202,8 +202,8 @@ async def test_a_planned_move_takes_consumers_along(cluster: MemoryCluster) -> N
             assert [(await reader.read_next(5000)).data for _ in range(10)] == numbered(10)
 
         # Whoever notices first closes the channel they all share.
-        await client._connections._channels.known(cluster.owner).close()
-        client._connections.forget(cluster.owner)
+        await client._connections.channels.pool.known(cluster.owner).close()
+        client._connections.channels.forget(cluster.owner)
         await cluster.brokers[0].kill()
         await publish(client, [b"new"])
 

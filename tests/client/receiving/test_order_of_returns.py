@@ -1,13 +1,13 @@
 """Neither prefetched messages nor those in transit overtake one that goes back to the broker."""
 
 from contextlib import asynccontextmanager
-from dataclasses import replace
 
 import pytest
 
 from magnetar import Client, ConsumerType, DeadLetterPolicy
 from magnetar.receiving.unconfirmed_returns import ALL_KEYS, UnconfirmedReturns
 from tests.client.resizing.keyed import WAIT_MS, running_cluster
+from tests.support.connection_settings import change_connection_settings
 from tests.support.long_link import LongLink
 from tests.support.waiting import eventually
 
@@ -24,7 +24,7 @@ async def near_and_far():
         link.port_to(cluster.nodes[0].address.port) as port,
         Client(f"magnetar://127.0.0.1:{port}") as far,
     ):
-        far._connections.settings = replace(far._connections.settings, only_listed=True)
+        change_connection_settings(far, only_listed=True)
         yield cluster.client, far
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from magnetar import InitialPosition, ProducerInterceptor, ScheduledId, ScheduleOutcome
 from magnetar.errors import AlreadyClosed, ConnectionFailed, InvalidArgument
-from magnetar.links.connection import Connections
+from magnetar.links.broker_channels import BrokerChannels
 from magnetar.links.stream import LinkLost
 from magnetar.sending.intercepted_producer import (
     InterceptedPartitionedProducer,
@@ -198,10 +198,10 @@ async def test_a_lost_response_is_requested_again(
 ) -> None:
     """Done twice they end the same, so there is a clear answer whatever became of the first."""
     methods: list[str] = []
-    call_on = Connections.call_on
+    call_on = BrokerChannels.call_on
 
     async def answer_is_lost(
-        self: Connections, channel: Any, address: str, method: str, *given: Any
+        self: BrokerChannels, channel: Any, address: str, method: str, *given: Any
     ) -> bytes:
         answer = await call_on(self, channel, address, method, *given)
         methods.append(method)
@@ -215,7 +215,7 @@ async def test_a_lost_response_is_requested_again(
     async with served() as (_, client):
         producer = await client.create_producer("orders")
         first, second = await scheduled(producer), await scheduled(producer)
-        monkeypatch.setattr(Connections, "call_on", answer_is_lost)
+        monkeypatch.setattr(BrokerChannels, "call_on", answer_is_lost)
 
         assert await producer.cancel(first) is CANCELLED
         assert await producer.reschedule(second, deliver_after=7200) is MOVED

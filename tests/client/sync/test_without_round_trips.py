@@ -148,7 +148,9 @@ def test_a_reconnect_neither_repeats_nor_skips_offered_messages(client, partitio
     with client.subscribe("t", "s", initial_position=EARLIEST) as consumer:
         found = [*receive_until_offered(consumer), consumer.receive()]
         THREAD.loop().call_soon_threadsafe(
-            lambda: [task.cancel() for task in client._client._connections._multiplexed.tasks]
+            lambda: [
+                task.cancel() for task in client._client._connections.streams._multiplexed.tasks
+            ]
         )
         consumer.last_message_ids()
         found += [consumer.receive(WAIT_MS) for _ in range(600 - len(found))]

@@ -1,7 +1,6 @@
 """A transaction's acknowledgements take effect with its commit, and an abort redelivers."""
 
 import asyncio
-from dataclasses import replace
 
 import pytest
 
@@ -9,6 +8,7 @@ from magnetar import Client, ConsumerInterceptor, ConsumerType, InitialPosition,
 from magnetar.errors import InvalidArgument, TransactionAborted, TransactionConflict
 from tests.client.resizing.keyed import WAIT_MS
 from tests.client.transactions.conftest import backlog, delivered, fill, received
+from tests.support.connection_settings import change_connection_settings
 
 pytestmark = pytest.mark.extended
 
@@ -104,11 +104,12 @@ async def test_a_pending_message_survives_a_reconnect_and_returns_at_the_timeout
 @pytest.mark.parametrize("is_relayed", [True, False])
 async def test_pull_consumers_take_part_also_through_a_relay(cluster, is_relayed):
     await fill(cluster.client, *PAYLOADS)
-    owner = (await cluster.client._connections.owner_of("persistent://public/default/in")).address
+    owner = (
+        await cluster.client._connections.lookup.owner_of("persistent://public/default/in")
+    ).address
     other = next(str(one.address) for one in cluster.nodes if str(one.address) != owner)
     async with Client(f"magnetar://{other}") as client:
-        connections = client._connections
-        connections.settings = replace(connections.settings, only_listed=is_relayed)
+        change_connection_settings(client, only_listed=is_relayed)
         puller = await client.create_puller("in", "s", lease_millis=600_000)
         async with client.transaction() as transaction:
             await puller.acknowledge(await puller.pull(4, WAIT_MS), transaction=transaction)

@@ -99,7 +99,7 @@ async def test_a_transaction_does_not_follow_a_site_switch(late):
             message = await consumer.receive(WAIT_MS)
             await producer.send(b"before", transaction=transaction)
             site = 1
-            await client._connections.owner_of(consumer.topic)
+            await client._connections.lookup.owner_of(consumer.topic)
             assert (await consumer.receive(WAIT_MS)).data == b"at b"
             if late == "send":
                 producer.send(b"after", transaction=transaction)

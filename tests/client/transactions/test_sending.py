@@ -230,8 +230,8 @@ async def test_a_commit_whose_responses_are_lost_says_so_and_can_be_repeated(clu
         transaction = client.transaction()
         await (await client.create_producer("out")).send(b"a", transaction=transaction)
         before_call(monkeypatch, "EndTransaction", lose)
-        attempts_for = client._connections.attempts_for
-        monkeypatch.setattr(client._connections, "attempts_for", lambda: attempts_for(0.3))
+        attempts_for = client._connections.retries.attempts_for
+        monkeypatch.setattr(client._connections.retries, "attempts_for", lambda: attempts_for(0.3))
         with pytest.raises(OperationTimeout, match="may or may not be committed"):
             await transaction.commit()
         with pytest.raises(InvalidArgument, match="may be committed"):

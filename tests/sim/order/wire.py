@@ -3,13 +3,16 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from random import Random
 
 from broker.api.requests import SYSTEM
 from broker.protocols.rpc.consumer_stream import ConsumerStream
 from magnetar.errors import MagnetarError
-from magnetar.links.connection import Connections, ConnectionSettings, Open, Opened
+from magnetar.links.connection import Connections
+from magnetar.links.connection_settings import ConnectionSettings
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.stream import LinkLost
+from magnetar.links.stream_opener import Open, Opened
 from magnetar.runtime.network import Address
 from magnetar.wire import broker_pb2 as pb
 from tests.sim.broker_process import BROKER_PORT
@@ -85,28 +88,35 @@ class StreamingBroker(CompactingBroker):
 
 
 class SimConnections(Connections):
-    """Finds the owner and opens streams as the other simulated clients do."""
-
     def __init__(self, process: Process) -> None:
         super().__init__(
             ServiceUrl.parse("magnetar://b0"), SETTINGS, process.clock, process.chance()
         )
-        self._brokers = [one.name for one in process.world.brokers]
+        self.streams = SimStreamOpener(process, self.random)
+
+
+class SimStreamOpener:
+    """Finds the owner and opens streams as the other simulated clients do."""
+
+    def __init__(self, process: Process, random: Random) -> None:
+        self._clock = process.clock
+        self._random = random
+        self._brokers = [broker.name for broker in process.world.brokers]
         self._network = SimNetwork(process.world.fabric, process.host)
 
     async def open_stream(self, topic, _method, first_frame, opened, _deadline_s, *, retry, **_):
         unreachable = ""
         while True:
             try:
-                found = await call(
+                lookup = await call(
                     self._network,
-                    Address(self.random.choice(self._brokers), BROKER_PORT),
+                    Address(self._random.choice(self._brokers), BROKER_PORT),
                     lambda there, known=unreachable: there.broker.lookup(SYSTEM, topic, known),
                 )
-                unreachable = found.owner_address
+                unreachable = lookup.owner_address
                 return await self._open(Address.parse(unreachable).host, first_frame, opened)
             except (*retry, TimeoutError):
-                await self.clock.sleep(self.random.uniform(0.01, 0.08))
+                await self._clock.sleep(self._random.uniform(0.01, 0.08))
 
     async def _open(self, owner: str, first_frame: Open, opened: Opened) -> Frames:
         frames = Frames(owner)

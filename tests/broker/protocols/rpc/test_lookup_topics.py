@@ -8,7 +8,7 @@ import pytest
 from broker.protocols.rpc.lookup_service import MAX_REQUEST_BYTES, LookupService
 from magnetar import Client
 from magnetar.errors import OperationTimeout, Unauthorized
-from magnetar.links.connection import LOOKUP_TOPICS, Owner
+from magnetar.links.owner_lookup import LOOKUP_TOPICS, Owner
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.lookup_topics import MAX_LOOKUPS
 from tests.broker.served import served
@@ -39,7 +39,7 @@ async def server(calls):
 
 
 def start_lookups(client: Client) -> list[asyncio.Task[Owner]]:
-    return [asyncio.create_task(client._connections.owner_of(topic)) for topic in TOPICS]
+    return [asyncio.create_task(client._connections.lookup.owner_of(topic)) for topic in TOPICS]
 
 
 async def test_a_slow_or_forbidden_topic_does_not_affect_the_others_of_its_call(server, calls):
@@ -78,7 +78,7 @@ async def test_the_lookups_start_the_loads_and_do_not_wait_for_them(server):
 async def test_a_load_that_outlasts_an_attempt_causes_no_further_lookups(
     server, calls, monkeypatch
 ):
-    monkeypatch.setattr("magnetar.links.connection.OPENS_WITHIN_S", 3_600)
+    monkeypatch.setattr("magnetar.links.owner_lookup.OPENS_WITHIN_S", 3_600)
     registry = server.node.broker.registry
     load = registry._load
 
@@ -109,7 +109,7 @@ async def test_a_lookup_waits_for_a_slow_broker_that_responds(server, calls, mon
     asyncio.get_running_loop().call_later(5, hold_lookups(server).set)
 
     async with Client(server.url, connection_timeout_ms=3_000) as client:
-        assert (await client._connections.owner_of(TOPIC)).here
+        assert (await client._connections.lookup.owner_of(TOPIC)).here
 
     assert calls == {"lookup_topics": 1}
 
@@ -123,7 +123,7 @@ async def test_a_lookup_does_not_wait_for_a_broker_that_has_lost_the_metadata(se
         server.url, connection_timeout_ms=500, operation_timeout_seconds=600
     ) as client:
         with pytest.raises(OperationTimeout):
-            await asyncio.wait_for(client._connections.owner_of(TOPIC), 60)
+            await asyncio.wait_for(client._connections.lookup.owner_of(TOPIC), 60)
 
 
 async def test_the_operation_timeout_ends_the_wait_for_a_broker_that_responds(server):
@@ -195,7 +195,7 @@ def encoded(lookups: int) -> bytes:
 )
 async def test_a_bad_request_loads_nothing(server, frame, codes):
     async with Client(server.url) as client:
-        channel = await client._connections.reach(str(server.node.broker.address))
+        channel = await client._connections.channels.reach(str(server.node.broker.address))
         replies = [reply async for reply in channel.unary_stream(LOOKUP_TOPICS)(frame)]
 
     assert [pb.LookupTopicsReply.FromString(reply).error.code for reply in replies] == codes

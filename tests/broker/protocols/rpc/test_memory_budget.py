@@ -11,7 +11,7 @@ from broker.settings import MIB, BrokerLimits, BrokerSettings
 from broker.topic.memory.budget import BrokerMemory
 from broker.topic.memory.share import Account
 from magnetar import Client, ProducerAccessMode
-from magnetar.links.connection import Owner
+from magnetar.links.owner_lookup import Owner
 from magnetar.wire.multiplex import MIN_WINDOW_BYTES, WINDOW_BYTES, Substream
 from tenants.policies import TopicPolicies
 from tests.broker.served import served

@@ -13,7 +13,8 @@ from broker.protocols.rpc.service import BrokerService
 from magnetar import Client
 from magnetar.errors import InvalidArgument, NotSupported, OperationTimeout
 from magnetar.links import multiplexing
-from magnetar.links.connection import MULTIPLEX, Owner
+from magnetar.links.owner_lookup import Owner
+from magnetar.links.stream_opener import MULTIPLEX
 from magnetar.runtime.clock import SystemClock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_multiplex
@@ -57,7 +58,7 @@ async def test_all_streams_share_one_call_which_ends_with_the_last(calls):
         assert broker.service.streams == 40
 
         await asyncio.gather(*(one.close() for one in (*producers, *consumers)))
-        await eventually(lambda: not client._connections._multiplexed.tasks)
+        await eventually(lambda: not client._connections.streams._multiplexed.tasks)
         assert broker.service.streams == 0
 
 
@@ -180,7 +181,7 @@ async def test_a_stream_is_relayed_if_a_load_balancer_leads_it_to_another_broker
     async with world() as made, served(made, "b1") as owner, served(made, "b2") as other:
         await owner.node.topic()
         monkeypatch.setattr(
-            "magnetar.links.connection._owner",
+            "magnetar.links.owner_lookup._owner",
             lambda *_: Owner(other.address, other.address, relay=True, here=True),
         )
         async with Client(owner.url) as client:

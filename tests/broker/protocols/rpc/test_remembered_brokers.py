@@ -16,7 +16,8 @@ from magnetar.enums import TlsMode
 from magnetar.errors import ConnectionFailed, OperationTimeout
 from magnetar.identity import token_id
 from magnetar.links import channels, known_brokers
-from magnetar.links.connection import Connections, ConnectionSettings
+from magnetar.links.connection import Connections
+from magnetar.links.connection_settings import ConnectionSettings
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.stream import LinkLost
 from magnetar.runtime.clock import SystemClock
@@ -41,11 +42,11 @@ def free_address():
 
 
 async def until_known(client, address):
-    await eventually(lambda: client._connections.brokers.expected_cluster(str(address)))
+    await eventually(lambda: client._connections.channels.brokers.expected_cluster(str(address)))
 
 
 async def until_disconnected(client, address):
-    await eventually(lambda: not client._connections._channels.is_connected(str(address)))
+    await eventually(lambda: not client._connections.channels.pool.is_connected(str(address)))
 
 
 class Cluster:
@@ -176,7 +177,7 @@ async def test_the_addresses_of_the_clients_listener_are_used(cluster, proxy_to)
 
         assert await client.admin.tenants.list()
         assert gateway.tasks
-        assert not client._connections.brokers.expected_cluster(str(own))
+        assert not client._connections.channels.brokers.expected_cluster(str(own))
 
 
 @pytest.mark.extended
@@ -197,7 +198,7 @@ async def test_a_remembered_broker_needs_a_certificate_for_its_host(cluster, tmp
         await cluster.stop(second)
         for _ in range(3):
             with pytest.raises(UNAVAILABLE, match=str(first.tls_address)):
-                await client._connections.owner_of("t")
+                await client._connections.lookup.owner_of("t")
 
 
 @pytest.mark.parametrize("channel", ["first", "reconnecting", "further"])
@@ -227,18 +228,18 @@ async def test_a_reused_address_gets_neither_requests_nor_credentials(
         await until_known(client, reused.address)
         await cluster.stop(first)
         if channel != "first":
-            opened = await connections.reach(str(reused.address))
+            opened = await connections.channels.reach(str(reused.address))
         reused.target = stranger.address
         if channel == "further":
-            stack.enter_context(connections._channels.call(opened))
+            stack.enter_context(connections.channels.pool.call(opened))
         else:
             await reused.cut()
             await until_disconnected(client, reused.address)
 
         with pytest.raises(LinkLost, match="another cluster"):
-            await connections.reach(str(reused.address))
+            await connections.channels.reach(str(reused.address))
         with pytest.raises(UNAVAILABLE, match=str(first.address)):
-            await connections.owner_of("t")
+            await connections.lookup.owner_of("t")
 
     assert seen == {("/magnetar.v1.Broker/Hello", None)}
 
@@ -256,7 +257,9 @@ async def test_a_broker_refuses_a_call_that_is_meant_for_another_cluster(cluster
         lookup = pb.LookupRequest(topic="t").SerializeToString()
 
         with pytest.raises(LinkLost, match="another cluster"):
-            await client._connections._call(reconnected, str(second.address), "Lookup", lookup)
+            await client._connections.channels._call(
+                reconnected, str(second.address), "Lookup", lookup
+            )
 
 
 async def test_a_url_that_leads_to_another_cluster_is_followed(
@@ -275,7 +278,7 @@ async def test_a_url_that_leads_to_another_cluster_is_followed(
 
         await client.admin.tenants.create("shop")
 
-        assert not client._connections.brokers.expected_cluster(str(old.address))
+        assert not client._connections.channels.brokers.expected_cluster(str(old.address))
 
 
 @pytest.mark.extended
@@ -316,13 +319,13 @@ async def test_a_killed_owner_behind_the_proxy_is_not_sought_at_its_own_address(
     topic = await topic_of(first, "t", second)
     proxy = await proxy_to(first.address)
     async with Client(f"magnetar://{proxy.address}") as client:
-        await client._connections.owner_of(topic)
+        await client._connections.lookup.owner_of(topic)
         await until_known(client, second.address)
         proxy.target = second.address
         await first.abort()
         await until_disconnected(client, proxy.address)
 
-        assert (await client._connections.owner_of(topic)).here
+        assert (await client._connections.lookup.owner_of(topic)).here
 
 
 @pytest.mark.parametrize("call", ["create_producer", "redrive"])
@@ -361,9 +364,9 @@ async def test_a_client_for_listed_brokers_remembers_none(cluster):
     url = ServiceUrl.parse(f"magnetar://{first.address}")
     connections = Connections(url, ConnectionSettings(only_listed=True), SystemClock(), Random(1))
     try:
-        await connections.owner_of(await topic_of(second, "t", first))
+        await connections.lookup.owner_of(await topic_of(second, "t", first))
 
-        assert not connections.brokers.expected_cluster(str(second.address))
+        assert not connections.channels.brokers.expected_cluster(str(second.address))
     finally:
         await connections.close()
 

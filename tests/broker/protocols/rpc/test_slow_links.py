@@ -2,7 +2,6 @@
 
 import asyncio
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from random import Random
 
 import pytest
@@ -14,6 +13,7 @@ from magnetar.receiving import pull_log
 from magnetar.sending import producer_core
 from tests.broker.served import served
 from tests.broker.world import TOPIC, world
+from tests.support.connection_settings import change_connection_settings
 from tests.support.long_link import LongLink
 from tests.support.waiting import eventually
 
@@ -30,7 +30,7 @@ async def client_behind(link, *, is_relayed=False, **options):
             link.port_to(target.node.broker.address.port) as port,
             Client(f"magnetar://127.0.0.1:{port}", **options) as client,
         ):
-            client._connections.settings = replace(client._connections.settings, only_listed=True)
+            change_connection_settings(client, only_listed=True)
             yield client
 
 

@@ -18,7 +18,7 @@ from broker.service.gateway.values import PublishRequest, ReceiveOptions
 from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.enums import TlsMode
 from magnetar.errors import ConnectionFailed
-from magnetar.links.connection import Owner
+from magnetar.links.owner_lookup import Owner
 from magnetar.outgoing_message import OutgoingMessage
 from serverlib.runtime.tls import Tls, TlsSettings
 from tests.broker.tls_clients import client, get, topic_of
@@ -80,14 +80,16 @@ async def test_a_lookup_names_the_port_of_the_kind_that_the_client_uses(
     ):
         topic = await topic_of(second, "t", first)
 
-        assert await encrypted._connections.owner_of(topic) == Owner(
+        assert await encrypted._connections.lookup.owner_of(topic) == Owner(
             str(second.tls_address), str(first.tls_address), relay=False
         )
-        detour = await encrypted._connections.owner_of(topic, unreachable=str(second.tls_address))
+        detour = await encrypted._connections.lookup.owner_of(
+            topic, unreachable=str(second.tls_address)
+        )
         assert detour.address == str(first.tls_address)
         assert "does not use TLS" not in caplog.text
         other = await topic_of(second, "u", first)
-        assert (await plain._connections.owner_of(other)).address == str(second.address)
+        assert (await plain._connections.lookup.owner_of(other)).address == str(second.address)
         assert "the client 127.0.0.1 does not use TLS: would be refused" in caplog.text
         _, found = await get(first, f"/lookup/v2/topic/{other.replace(':/', '')}", tls)
         assert json.loads(found)["brokerUrlTls"] == f"magnetar+tls://{second.tls_address}"
@@ -175,7 +177,7 @@ async def test_clients_learn_what_mutual_tls_needs(
         ):
             async with refused:
                 with pytest.raises(ConnectionFailed, match=advice):
-                    await refused._connections.owner_of("t")
+                    await refused._connections.lookup.owner_of("t")
 
         path = "/admin/v2/tenants"
         assert await get(node, path, authority.issue("alice")) == (200, '["public"]')
@@ -203,7 +205,7 @@ async def test_new_certificates_and_authorities_need_no_restart(
         async with client(node, renewed) as user, client(node, former) as outdated:
             await user.create_producer("t")
             with pytest.raises(ConnectionFailed):
-                await outdated._connections.owner_of("t")
+                await outdated._connections.lookup.owner_of("t")
         assert (await get(node, "/metrics", renewed))[0] == 200
         await producer.send(b"open connections stay")
 
@@ -219,8 +221,8 @@ async def test_a_client_reconnects_while_its_certificate_is_half_renewed(
         producer = await user.create_producer("t")
         Path(authority.issue("renewed").key).replace(alice.key)
 
-        await user._connections._channels.known(str(node.address)).close()
-        user._connections.forget(str(node.address))
+        await user._connections.channels.pool.known(str(node.address)).close()
+        user._connections.channels.forget(str(node.address))
 
         await user.create_producer("u")
         await producer.send(b"x")

@@ -20,7 +20,7 @@ from magnetar.errors import (
     SubscriptionNotFound,
     TopicNotFound,
 )
-from magnetar.links.connection import Connections
+from magnetar.links.broker_channels import BrokerChannels
 from magnetar.links.stream import LinkLost
 from magnetar.wire import admin_pb2 as pb
 from magnetar.wire import broker_pb2
@@ -212,10 +212,10 @@ async def test_too_many_calls_are_refused() -> None:
 
 async def test_an_unknown_outcome_is_not_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
     methods: list[str] = []
-    call_on = Connections.call_on
+    call_on = BrokerChannels.call_on
 
     async def answer_is_lost(
-        self: Connections, channel: Any, address: str, method: str, *given: Any
+        self: BrokerChannels, channel: Any, address: str, method: str, *given: Any
     ) -> bytes:
         answer = await call_on(self, channel, address, method, *given)
         methods.append(method)
@@ -226,7 +226,7 @@ async def test_an_unknown_outcome_is_not_tried_again(monkeypatch: pytest.MonkeyP
     async with world() as made, admin_served(made) as broker, Client(broker.url) as client:
         await client.admin.tenants.list()
         await broker.node.broker.parts.locator.open_named("orders")
-        monkeypatch.setattr(Connections, "call_on", answer_is_lost)
+        monkeypatch.setattr(BrokerChannels, "call_on", answer_is_lost)
 
         with pytest.raises(ConnectionFailed, match="the call CreateSubscription is unknown"):
             await client.admin.subscriptions.create("orders", "s")

@@ -53,11 +53,11 @@ async def test_requests_share_one_call():
     async with pair() as two:
         await two.create()
         await two.far.publish(*[b""] * 20)
-        connections = two.far.node.gateway.consumers._connections
+        channels = two.far.node.gateway.consumers._connections.channels
         unary, calls = [], []
-        call_on, start_call = connections.call_on, connections._start_call
-        connections.call_on = lambda *given: unary.append(given[2]) or call_on(*given)
-        connections._start_call = lambda *given: calls.append(given[2]) or start_call(*given)
+        call_on, start_call = channels.call_on, channels.start_call
+        channels.call_on = lambda *given: unary.append(given[2]) or call_on(*given)
+        channels.start_call = lambda *given: calls.append(given[2]) or start_call(*given)
 
         for _ in range(20):
             await two.far.settle(await two.far.receive(max_messages=1))
@@ -73,7 +73,7 @@ async def test_a_request_to_another_broker_takes_one_frame_each_way():
         await two.create()
         await two.far.publish(*[b""] * 6)
         await two.far.settle(await two.far.receive(max_messages=1))
-        [call] = two.far.node.gateway.consumers._connections._multiplexed._newest.values()
+        [call] = two.far.node.gateway.consumers._connections.streams._multiplexed._newest.values()
         before = call.stream.frames_read, call.multiplexer.sent_frames
 
         for _ in range(5):

@@ -9,8 +9,8 @@ import pytest
 from broker.access.context import acting_as
 from broker.api.requests import SYSTEM
 from broker.settings import BrokerLimits, PullLimits
+from magnetar.links.broker_channels import BrokerChannels
 from magnetar.links.channels import Channels
-from magnetar.links.connection import Connections
 from tests.broker.service.gateway.world import TOPIC, Caller, Pair, pair, refused, waiting_pulls
 from tests.support.waiting import eventually
 
@@ -30,7 +30,7 @@ async def move(two: Pair, topic: str, to: Caller) -> None:
 @pytest.fixture
 def grpc_calls(monkeypatch) -> list[str]:
     """Collects the addresses of the gateways' gRPC calls, except for those that find an owner."""
-    calls, call_on, stream = [], Connections.call_on, Channels.stream
+    calls, call_on, stream = [], BrokerChannels.call_on, Channels.stream
 
     def unary(self, channel, address, method, *more):
         if self.own_broker and not method.endswith("Hello"):
@@ -42,7 +42,7 @@ def grpc_calls(monkeypatch) -> list[str]:
             calls.extend(name for name, used in self._by_address.items() if channel in used)
         return stream(self, channel, call)
 
-    monkeypatch.setattr(Connections, "call_on", unary)
+    monkeypatch.setattr(BrokerChannels, "call_on", unary)
     monkeypatch.setattr(Channels, "stream", streaming)
     return calls
 

@@ -8,7 +8,7 @@ import pytest
 from broker.topic.replication.sender import until_tick_s
 from magnetar.entry import encode_batch
 from magnetar.errors import InvalidArgument, ResourceInUse
-from magnetar.links.connection import REPLICATE
+from magnetar.links.stream_opener import REPLICATE
 from magnetar.runtime.clock import SystemClock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.options import CLIENT_OPTIONS
