@@ -9,7 +9,7 @@ from itertools import cycle, islice
 from typing import Final
 
 from bench.percentiles import Figures
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages.cluster import FindCoordinatorRequest
 from magnetar import AuthenticationToken, Client
 from magnetar.runtime.network import Address
@@ -98,7 +98,7 @@ class Load:
                         break
                     await asyncio.sleep(RETRY_S)
                 else:
-                    raise ValueError(f"the commit of {group} failed with {Code(error).name}")
+                    raise ValueError(f"the commit of {group} failed with {KafkaCode(error).name}")
 
     async def _connect_devices(
         self, connections: AsyncExitStack, address: Address, numbers: Iterator[int]

@@ -42,7 +42,7 @@ def _counted[Key](counts: Counter[Key], key: Key) -> Iterator[None]:
             del counts[key]
 
 
-class Source(NamedTuple):
+class CheckSource(NamedTuple):
     """The checks that have one share together.
 
     Behind a proxy, all clients have the same address. So the checks of a user name or a connection
@@ -62,20 +62,20 @@ class FairChecks:
 
     def __init__(self, max_pending: int, threads: int) -> None:
         self._max_pending = max_pending
-        self._pending: dict[str, Counter[Source]] = {}
+        self._pending: dict[str, Counter[CheckSource]] = {}
         self._names = Counter[tuple[str, str, str]]()
         self._connections = Counter[tuple[str, str]]()
-        self._waiting: dict[str, dict[Source, deque[asyncio.Future[None]]]] = {}
+        self._waiting: dict[str, dict[CheckSource, deque[asyncio.Future[None]]]] = {}
         self._idle = threads
         self._threads = ThreadPoolExecutor(threads, "passwords")
 
     @contextmanager
-    def admitted(self, tenant: str, peer: str, username: str) -> Iterator[Source]:
+    def admitted(self, tenant: str, peer: str, username: str) -> Iterator[CheckSource]:
         """Count a pending check. Raises ConnectionFailed if its source has used up its share."""
         address = _address_of(peer)
         name = (tenant, address, username)
         connection = (tenant, peer)
-        source = Source(
+        source = CheckSource(
             address,
             repeats_name=name in self._names,
             repeats_connection=connection in self._connections,
@@ -99,7 +99,9 @@ class FairChecks:
             if not counts:
                 del self._pending[tenant]
 
-    async def run[Result](self, tenant: str, work: Callable[[], Result], source: Source) -> Result:
+    async def run[Result](
+        self, tenant: str, work: Callable[[], Result], source: CheckSource
+    ) -> Result:
         """Call `work` in a thread when it is the turn of the tenant and the source."""
         turn = asyncio.get_running_loop().create_future()
         self._waiting.setdefault(tenant, {}).setdefault(source, deque()).append(turn)

@@ -28,7 +28,7 @@ def is_held(due_ms: int) -> bool:
     return HELD_MS <= due_ms < HELD_MS + HELD_RANGE_MS
 
 
-class Decision(StrEnum):
+class HalfMessageDecision(StrEnum):
     COMMIT = "commit"
     ROLLBACK = "rollback"
     RECALL = "recall"
@@ -37,7 +37,7 @@ class Decision(StrEnum):
 
 class Decide(NamedTuple):
     scheduled_id: ScheduledId
-    decision: Decision
+    decision: HalfMessageDecision
     properties: Mapping[str, str]
     """The message must have these, because an older release used ids again after a restore."""
 

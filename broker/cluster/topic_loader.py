@@ -15,7 +15,7 @@ from broker.cluster.maintenance import Maintenance, log_policy
 from broker.cluster.ownership.claims import Claims
 from broker.cluster.ownership.membership import Membership
 from broker.cluster.ownership.memory_topics import MemoryTopics
-from broker.cluster.ownership.ownership import Decision, Ownership, Verdict
+from broker.cluster.ownership.ownership import OwnerDecision, Ownership, Verdict
 from broker.cluster.ownership.takeover_events import TakeoverEvents
 from broker.cluster.ownership.takeovers import TakeoverWatch
 from broker.topic.factory import TopicFactory
@@ -53,7 +53,7 @@ class LogOpener:
         self,
         name: str,
         me: BrokerRegistration,
-        decision: Decision,
+        decision: OwnerDecision,
         policies: TopicPolicies,
         on_fenced: Callable[[LedgerError], None],
     ) -> TopicLog:
@@ -113,7 +113,7 @@ class TopicLoader:
     takeovers: TakeoverWatch
     maintenance: Maintenance
 
-    async def load(self, name: str, decision: Decision) -> Topic:
+    async def load(self, name: str, decision: OwnerDecision) -> Topic:
         """Load a topic that `decision` assigns to this broker.
 
         Raises NotOwner if the broker cannot take the topic, or loses it while loading.
@@ -173,7 +173,7 @@ class TopicLoader:
             await self.deletion.complete(name.full, mine)
             raise TopicNotFound(f"{base.name} is being deleted")
 
-    async def _may_still_deliver(self, decision: Decision) -> bool:
+    async def _may_still_deliver(self, decision: OwnerDecision) -> bool:
         """Return whether a silent former owner's session has outlasted the load."""
         if decision.former is None or not decision.hold_back:
             return False

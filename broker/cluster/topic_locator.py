@@ -19,7 +19,7 @@ from broker.cluster.ownership.memory_topics import MemoryTopics
 from broker.cluster.ownership.ownership import (
     HERE,
     MAX_DELEGATED_TOPICS,
-    Decision,
+    OwnerDecision,
     Ownership,
     Verdict,
 )
@@ -91,7 +91,9 @@ class TopicLocator:
             str(decision.broker.address), name.full, relay, loading=decision.loading
         )
 
-    async def _load_here(self, name: TopicName, decision: Decision, *, wait: bool) -> LookupResult:
+    async def _load_here(
+        self, name: TopicName, decision: OwnerDecision, *, wait: bool
+    ) -> LookupResult:
         found = found_here(self.membership.address, name.full)
         if wait or self.registry.get(name.full) is not None:
             await self.registry.obtain(name.full, decision)
@@ -202,6 +204,6 @@ class TopicLocator:
         return record
 
 
-def _for_load(decision: Decision, record: TopicRecord) -> Decision:
+def _for_load(decision: OwnerDecision, record: TopicRecord) -> OwnerDecision:
     was_written = bool(record.ledgers) and record.ledgers[-1].entries == UNKNOWN_ENTRIES
     return replace(decision, expects_appends=was_written or record.owner is None)

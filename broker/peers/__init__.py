@@ -4,6 +4,6 @@
 - `links`: connections to the peers.
 - `offers`: the settings that a peer is to have, and their digests.
 - `settings_calls`: sends settings to a peer in batches, and merges its replies.
-- `rounds`: decides which settings a peer is sent, and when.
+- `settings_sync`: decides which settings a peer is sent, and when.
 - `sharing`: synchronizes tenants, namespaces and policies with the peers, and answers their calls.
 """

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 from cachetools import TTLCache
 
-from broker.peers import rounds
+from broker.peers import settings_sync
 from broker.peers.directory import PeerDirectory
 from broker.peers.offers import (
     Digests,
@@ -105,9 +105,11 @@ class Sharing:
                     running.pop(peer).cancel()
                 for peer in peers:
                     if peer not in running:
-                        work = rounds.Rounds(self._reader, self._calls_to(peer), self._clock)
+                        work = settings_sync.PeerSettingsSync(
+                            self._reader, self._calls_to(peer), self._clock
+                        )
                         running[peer] = tasks.create_task(work.run(), name=f"sharing {peer}")
-                await self._clock.sleep(rounds.INTERVAL_S)
+                await self._clock.sleep(settings_sync.INTERVAL_S)
 
     async def share(self, peer: str, tenant: str, namespace: str, *, topics: bool = True) -> None:
         """Exchange the settings of one namespace with a peer now. Raises if the exchange fails.

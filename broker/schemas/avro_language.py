@@ -50,7 +50,7 @@ class AvroDefinition(Parsed):
 
     def decode(self, payload: bytes, steps: Steps) -> object:
         buffer = BytesIO(payload)
-        value = _Reader(self._schema, steps).read(_Decoder(buffer))
+        value = _CountingReader(self._schema, steps).read(_Decoder(buffer))
         if buffer.tell() != len(payload):
             raise ValueError("bytes follow the value")
         return value
@@ -204,7 +204,7 @@ def _shown(one: Any) -> str:
     return f"{one.type} {one.name}{size}" if isinstance(one, schema.NamedSchema) else str(one.type)
 
 
-class _Reader(io.DatumReader):
+class _CountingReader(io.DatumReader):
     """Counts values, because a few bytes can announce any number of empty ones."""
 
     def __init__(self, written: schema.Schema, steps: Steps) -> None:

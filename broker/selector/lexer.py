@@ -31,7 +31,7 @@ class FilterSyntaxError(InvalidArgument):
         )
 
 
-class Kind(Enum):
+class TokenKind(Enum):
     KEYWORD = "keyword"
     NAME = "name"
     BODY = "body"
@@ -55,13 +55,13 @@ class Token:
     field.
     """
 
-    kind: Kind
+    kind: TokenKind
     text: str
     offset: int
     quoted: bool = False
 
     def __str__(self) -> str:
-        return "the end" if self.kind is Kind.END else repr(self.text)
+        return "the end" if self.kind is TokenKind.END else repr(self.text)
 
 
 _PATTERN = re.compile(
@@ -103,7 +103,7 @@ def tokens_of(text: str, *, with_body: bool = False, is_extended: bool = False) 
     while at < len(text):
         if is_extended and (match := _EXTENSION.match(text, at)):
             if match["long"]:
-                found.append(Token(Kind.NUMBER, match["long"], at))
+                found.append(Token(TokenKind.NUMBER, match["long"], at))
             at = match.end()
             continue
         match = (_PATTERN_WITH_BODY if with_body else _PATTERN).match(text, at)
@@ -114,7 +114,7 @@ def tokens_of(text: str, *, with_body: bool = False, is_extended: bool = False) 
         if token is not None:
             found.append(token)
         at = match.end()
-    found.append(Token(Kind.END, "", len(text)))
+    found.append(Token(TokenKind.END, "", len(text)))
     return found
 
 
@@ -130,7 +130,7 @@ def _token(match: re.Match[str], text: str, at: int) -> Token | None:
                 )
             if match.end() < len(text) and (text[match.end()].isalnum()):
                 raise FilterSyntaxError("unexpected letter after a number", text, match.end())
-            return Token(Kind.NUMBER, word, at)
+            return Token(TokenKind.NUMBER, word, at)
         case "body":
             if text[match.end() : match.end() + 1] in (".", "["):
                 raise FilterSyntaxError(
@@ -138,22 +138,24 @@ def _token(match: re.Match[str], text: str, at: int) -> Token | None:
                     text,
                     match.end(),
                 )
-            return Token(Kind.BODY, word, at)
+            return Token(TokenKind.BODY, word, at)
         case "name":
             upper = word.upper()
             return (
-                Token(Kind.KEYWORD, upper, at) if upper in KEYWORDS else Token(Kind.NAME, word, at)
+                Token(TokenKind.KEYWORD, upper, at)
+                if upper in KEYWORDS
+                else Token(TokenKind.NAME, word, at)
             )
         case "text":
-            return Token(Kind.TEXT, word[1:-1].replace("''", "'"), at)
+            return Token(TokenKind.TEXT, word[1:-1].replace("''", "'"), at)
         case "quoted":
             name = word[1:-1].replace('""', '"')
             if not name:
                 raise FilterSyntaxError("a quoted name must not be empty", text, at)
-            return Token(Kind.NAME, name, at, quoted=True)
+            return Token(TokenKind.NAME, name, at, quoted=True)
     if word == "=" and text[at : at + 2] == "==":
         raise FilterSyntaxError("unexpected '=='; write = to test for equality", text, at)
-    return Token(Kind.SIGN, word, at)
+    return Token(TokenKind.SIGN, word, at)
 
 
 def path_of(token: Token) -> tuple[str, ...]:

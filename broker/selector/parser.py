@@ -38,7 +38,7 @@ from broker.selector.expression import (
     height_of,
     kind_of,
 )
-from broker.selector.lexer import FilterSyntaxError, Kind, Token, path_of, tokens_of
+from broker.selector.lexer import FilterSyntaxError, Token, TokenKind, path_of, tokens_of
 
 MAX_DEPTH = 48
 """Maximum nesting of parentheses, NOT, signs and arithmetic."""
@@ -91,7 +91,7 @@ class _Parser:
         start = self._peek()
         found = self._climb(_OR)
         self._check_kind(found, _CONDITION, start, "the filter")
-        if self._peek().kind is not Kind.END:
+        if self._peek().kind is not TokenKind.END:
             self._fail(f"expected AND, OR or the end, found {self._peek()}")
         if height_of(found) > MAX_DEPTH:
             self._fail(f"operators are nested more than {MAX_DEPTH} deep", start)
@@ -104,13 +104,13 @@ class _Parser:
 
     def _next(self) -> Token:
         token = self._tokens[self._at]
-        if token.kind is not Kind.END:
+        if token.kind is not TokenKind.END:
             self._at += 1
         return token
 
     def _is(self, *texts: str) -> bool:
         token = self._peek()
-        return token.kind in (Kind.KEYWORD, Kind.SIGN) and token.text in texts
+        return token.kind in (TokenKind.KEYWORD, TokenKind.SIGN) and token.text in texts
 
     def _skip(self, text: str) -> bool:
         if self._is(text):
@@ -168,16 +168,16 @@ class _Parser:
 
     def _text_operator(self, token: Token) -> TextOperator | None:
         """These words are not keywords, so that they can also be the names of properties."""
-        is_word = self._is_extended and token.kind is Kind.NAME and not token.quoted
+        is_word = self._is_extended and token.kind is TokenKind.NAME and not token.quoted
         return _TEXT_OPERATORS.get(token.text.upper()) if is_word else None
 
     def _prefix(self) -> Expression:
         token = self._next()
-        if token.kind is Kind.KEYWORD and token.text == "NOT":
+        if token.kind is TokenKind.KEYWORD and token.text == "NOT":
             operand = self._climb(_NOT)
             self._check_kind(operand, _CONDITION, token, "the operand of NOT")
             return self._node(Not(operand), token)
-        if token.kind is Kind.SIGN and token.text in "+-":
+        if token.kind is TokenKind.SIGN and token.text in "+-":
             operand = self._climb(_SIGN)
             self._check_kind(operand, _NUMBER, token, "the operand of a sign")
             return self._node(
@@ -186,16 +186,20 @@ class _Parser:
                 else Calculate(Arithmetic.ADD, Literal(0), operand),
                 token,
             )
-        if token.kind is Kind.SIGN and token.text == "(":
+        if token.kind is TokenKind.SIGN and token.text == "(":
             inside = self._climb(_OR)
             self._expect(")")
             return inside
-        if token.kind is Kind.NAME:
+        if token.kind is TokenKind.NAME:
             return self._name(token)
-        if self._is_extended and token.kind is Kind.KEYWORD and token.text in ("LIKE", "ESCAPE"):
+        if (
+            self._is_extended
+            and token.kind is TokenKind.KEYWORD
+            and token.text in ("LIKE", "ESCAPE")
+        ):
             written = self._text[token.offset : token.offset + len(token.text)]
             return self._node(Property(written), token)  # RocketMQ does not reserve these words
-        if token.kind is Kind.BODY:
+        if token.kind is TokenKind.BODY:
             return self._node(BodyValue(path_of(token)), token)
         return self._literal(token)
 
@@ -212,15 +216,15 @@ class _Parser:
 
     def _literal(self, token: Token) -> Literal | TruthLiteral:
         value: str | int | float
-        if token.kind is Kind.TEXT:
+        if token.kind is TokenKind.TEXT:
             value = token.text
-        elif token.kind is Kind.NUMBER:
+        elif token.kind is TokenKind.NUMBER:
             value = int(token.text) if token.text.isdigit() else float(token.text)
             if not math.isfinite(value):
                 self._fail("the number is out of range", token)
-        elif token.kind is Kind.KEYWORD and token.text in ("TRUE", "FALSE"):
+        elif token.kind is TokenKind.KEYWORD and token.text in ("TRUE", "FALSE"):
             return self._node(TruthLiteral(token.text == "TRUE"), token)
-        elif token.kind is Kind.KEYWORD and token.text == "NULL":
+        elif token.kind is TokenKind.KEYWORD and token.text == "NULL":
             self._fail("cannot compare with NULL; write IS NULL", token)
         else:
             self._fail(f"expected a property, a value or (, found {token}", token)
@@ -248,7 +252,7 @@ class _Parser:
     def _is_test_of_condition(self) -> bool:
         """Return whether `IS`, or a comparison with TRUE or FALSE, is next."""
         operand = self._tokens[self._at + 1]
-        is_truth = operand.kind is Kind.KEYWORD and operand.text in ("TRUE", "FALSE")
+        is_truth = operand.kind is TokenKind.KEYWORD and operand.text in ("TRUE", "FALSE")
         return self._is_extended and (self._is("IS") or (self._is("=", "<>") and is_truth))
 
     def _chain(self, first: Expression, start: Token, precedence: int) -> Expression:
@@ -268,7 +272,7 @@ class _Parser:
 
     def _comparison(self, left: Expression, start: Token) -> Expression:
         token = self._next()
-        if token.kind is Kind.SIGN:
+        if token.kind is TokenKind.SIGN:
             return self._compare(left, _COMPARISONS[token.text], token)
         if token.text == "IS":
             negated = self._skip("NOT")
@@ -282,10 +286,10 @@ class _Parser:
             token = self._next()
         if (operator := self._text_operator(token)) is not None:
             self._check_kind(left, _TEXT, start, f"the left operand of {operator.value}")
-            if (text := self._next()).kind is not Kind.TEXT:
+            if (text := self._next()).kind is not TokenKind.TEXT:
                 self._fail(f"expected a string in single quotes, found {text}", text)
             return self._node(HasText(operator, left, text.text, negated), token)
-        match token.text if token.kind is Kind.KEYWORD else "":
+        match token.text if token.kind is TokenKind.KEYWORD else "":
             case "IN":
                 return self._negated(self._in(left, token), negated)
             case "LIKE":
@@ -326,7 +330,7 @@ class _Parser:
         options: list[Literal | TruthLiteral] = []
         while True:
             place = self._next()
-            negative = place.kind is Kind.SIGN and place.text == "-"
+            negative = place.kind is TokenKind.SIGN and place.text == "-"
             option = self._literal(self._next() if negative else place)
             if negative:
                 if isinstance(option, TruthLiteral) or isinstance(option.value, str):
@@ -342,13 +346,13 @@ class _Parser:
     def _like(self, operand: Expression, start: Token, token: Token) -> Expression:
         self._check_kind(operand, _TEXT, start, "the left operand of LIKE")
         pattern, escape = self._next(), ""
-        if pattern.kind is not Kind.TEXT:
+        if pattern.kind is not TokenKind.TEXT:
             self._fail(f"expected a pattern in single quotes, found {pattern}", pattern)
         if len(pattern.text) > MAX_PATTERN_CHARACTERS:
             self._fail(f"the pattern is longer than {MAX_PATTERN_CHARACTERS} characters", pattern)
         if self._skip("ESCAPE"):
             given = self._next()
-            if given.kind is not Kind.TEXT or len(given.text) != 1:
+            if given.kind is not TokenKind.TEXT or len(given.text) != 1:
                 self._fail("ESCAPE requires one character in single quotes", given)
             escape = given.text
             self._check_escapes(pattern, escape)

@@ -29,7 +29,7 @@ from broker.cluster.ownership.cut_off import CutOffWatch
 from broker.cluster.ownership.membership import Membership
 from broker.cluster.ownership.memory_ownership import MemoryOwnership
 from broker.cluster.ownership.memory_topics import MemoryTopics
-from broker.cluster.ownership.ownership import Decision, Ownership, preferred
+from broker.cluster.ownership.ownership import OwnerDecision, Ownership, preferred
 from broker.cluster.ownership.placement import Placement
 from broker.cluster.ownership.replication_scanner import ReplicationScanner
 from broker.cluster.ownership.schedule_scanner import ScheduleScanner
@@ -62,7 +62,7 @@ from broker.features.queues.link_acceptor import QueueAcceptor
 from broker.features.queues.requests import ExchangeRequests
 from broker.features.queues.routing.names import delayed_topics
 from broker.features.transactions.context import TransactionContext
-from broker.features.transactions.feature import Transactions
+from broker.features.transactions.feature import TransactionFeature
 from broker.features.transactions.requests import TransactionRequests
 from broker.features.transactions.router import TransactionRouter
 from broker.schemas.registry import SchemaRegistry
@@ -475,7 +475,9 @@ class BrokerParts:
         self.transactions = shared = TransactionContext(
             context.settings.transactions, context.clock, context.random, router.route
         )
-        self.factory.add_feature(Transactions, lambda topic: Transactions(topic, shared))
+        self.factory.add_feature(
+            TransactionFeature, lambda topic: TransactionFeature(topic, shared)
+        )
         self.transaction_requests = TransactionRequests(requests, router)
 
     def _add_queues(self, context: BrokerContext, requests: RequestContext) -> None:
@@ -578,7 +580,7 @@ class BrokerParts:
 
     # --- callbacks through which a component reaches components that are created after it
 
-    async def _load(self, name: str, decision: Decision) -> Topic:
+    async def _load(self, name: str, decision: OwnerDecision) -> Topic:
         return await self._loader.load(name, decision)
 
     def _memory_topics_of(self, tenant: str) -> int:

@@ -18,7 +18,7 @@ from broker.settings import BrokerLimits
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.log.compacted_log import CompactedLog
 from broker.topic.on_done import done
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from broker.topic.state.state_records import (
     PropertiesSet,
     StateRecord,

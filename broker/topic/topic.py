@@ -61,8 +61,8 @@ from broker.topic.retention.topic_holds import Holds
 from broker.topic.retention.truncation import close_ledgers, truncate
 from broker.topic.schedule.remaining import delayed_messages_error
 from broker.topic.schedule.schedule import Schedule
-from broker.topic.state.passed import Cause
 from broker.topic.state.recipients import is_for, recipient_of
+from broker.topic.state.skip_history import Cause
 from broker.topic.state.state_records import ForwardPlanned
 from broker.topic.state.subscription_name import SEPARATOR, group_of
 from broker.topic.subscribing import Subscribing

@@ -13,13 +13,13 @@ from broker.topic.snapshots import Snapshots
 from broker.topic.state.deduplication import Deduplication
 from broker.topic.state.encrypted_batches import PartlyAcknowledged
 from broker.topic.state.offset_records import OffsetRecord
-from broker.topic.state.passed import MessagesPassed
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.producer_access import ProducerAccess
 from broker.topic.state.recipients import MessagesAddressed
 from broker.topic.state.record_format import FeatureRecord
 from broker.topic.state.replication_state import ReplicationState
 from broker.topic.state.schedule_positions import SchedulePositions
+from broker.topic.state.skip_history import MessagesPassed
 from broker.topic.state.state_records import (
     SOURCES_PER_RECORD,
     Acknowledged,

@@ -12,7 +12,7 @@ import pytest
 from broker.features.groups.feature import Groups
 from broker.features.mqtt.feature import Mqtt
 from broker.features.queues.feature import Queues
-from broker.features.transactions.feature import Transactions
+from broker.features.transactions.feature import TransactionFeature
 from broker.protocols.amqp.connection import AmqpConnection
 from broker.protocols.kafka.connection import KafkaConnection
 from broker.protocols.mqtt.connection import MqttConnection
@@ -180,7 +180,7 @@ def cluster(tmp_path, monkeypatch):
 def test_the_connections_and_features_of_a_port_are_freed(cluster, port):
     async def unload_all():
         await assert_freed(watch(*CONNECTIONS))
-        assert watch({KAFKA: Groups, MQTT: Mqtt, AMQP: Queues}.get(port, Transactions))
+        assert watch({KAFKA: Groups, MQTT: Mqtt, AMQP: Queues}.get(port, TransactionFeature))
         watched = watch(*TOPICS, *STREAMS, *cluster.nodes[0].broker.parts.features.features)
         for node in cluster.nodes:
             await node.broker.registry.unload_all()

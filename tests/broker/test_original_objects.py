@@ -8,7 +8,7 @@ import pytest
 from broker.cluster.restored_objects import RestoredObjects
 from broker.protocols.http.metrics import _of_backups
 from broker.service.administration.cluster.view import ClusterView
-from broker.service.doctor.findings import Code
+from broker.service.doctor.findings import FindingCode
 from broker.service.doctor.server_rules import of_servers
 from ledger.offload.layout import ObjectDamaged
 from magnetar.errors import InvalidArgument
@@ -131,7 +131,7 @@ async def test_doctor_names_the_objects_until_they_are_decided(copy):
         servers = await ClusterView(copy.broker, copy.session, None).servers(0)
         return {finding.code for finding in of_servers(servers)}
 
-    expected = {Code.LEDGERS_UNCLAIMED, Code.OBJECTS_NOT_TAKEN_OVER}
+    expected = {FindingCode.LEDGERS_UNCLAIMED, FindingCode.OBJECTS_NOT_TAKEN_OVER}
     await copy.broker.parts.restored_objects.check()
     assert expected <= await codes()
     await administration(copy).drop(await unclaimed(copy))

@@ -19,7 +19,7 @@ from broker.api.requests import (
     SubscriptionKind,
 )
 from broker.cluster.balance.peer import Connect, unreachable
-from broker.cluster.ownership.ownership import Decision, ProbeResult, Verdict
+from broker.cluster.ownership.ownership import OwnerDecision, ProbeResult, Verdict
 from broker.peers.directory import PeerDirectory
 from broker.service.broker import Broker
 from broker.service.context import BrokerContext
@@ -116,7 +116,7 @@ class Node:
     async def take(self, name: str = TOPIC) -> None:
         """Take the topic over from an owner that is still running."""
         record, _ = await TopicRepository(self.session).get(name)
-        await self.broker.registry.obtain(name, Decision(Verdict.HERE, former=record.owner))
+        await self.broker.registry.obtain(name, OwnerDecision(Verdict.HERE, former=record.owner))
 
 
 class World:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from magnetar import Client, ConsumerType
 from magnetar.errors import IncompatibleSchema
 from magnetar.runtime.clock import SystemClock
@@ -60,7 +60,7 @@ async def test_kafkas_groups_and_transactions_continue(start, written: dict):
         assert (idle.offset, idle.metadata) == (1, "note")
         assert (await raw.committed("active", "t")).offset == 2
         assert await committed_values(raw) == ([b"committed"], 2)
-        assert (await stable_offset(raw))[0] == Code.UNSTABLE_OFFSET_COMMIT
+        assert (await stable_offset(raw))[0] == KafkaCode.UNSTABLE_OFFSET_COMMIT
 
         assert not await Producer(raw, *written["producer"]).end(commits=True)
 

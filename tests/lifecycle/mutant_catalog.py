@@ -568,7 +568,7 @@ CATALOG = (
         (
             Change(
                 "broker/topic/replication/topic_replication.py",
-                "self._withholding.add(plan.name, plan.target, plan.parts)",
+                "self._held_acknowledgements.add(plan.name, plan.target, plan.parts)",
                 "pass",
             ),
         ),

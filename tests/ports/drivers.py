@@ -22,7 +22,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource
 from paho.mqtt import client as paho
 
 import magnetar.sync
-from broker.protocols.pulsar.errors import Code as PulsarCode
+from broker.protocols.pulsar.errors import PulsarCode
 from broker.protocols.rocketmq import service_pb2 as pb
 from magnetar import errors
 from metadata import brokers

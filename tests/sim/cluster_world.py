@@ -5,7 +5,7 @@ import zlib
 from collections.abc import Callable
 
 from broker.api.requests import LookupResult
-from broker.cluster.ownership.ownership import Decision, Verdict
+from broker.cluster.ownership.ownership import OwnerDecision, Verdict
 from ledger.managed_log import ManagedLog
 from ledger.wire import AddRequest
 from magnetar.dead_letter import default_dead_letter_topic
@@ -204,7 +204,7 @@ class ClusterWorld(World):
         async def take() -> LookupResult | None:
             try:
                 await broker.registry.obtain(
-                    record.name, Decision(Verdict.HERE, former=record.owner)
+                    record.name, OwnerDecision(Verdict.HERE, former=record.owner)
                 )
             except MagnetarError as error:
                 self.trace.note("forced takeover failed", type(error).__name__)

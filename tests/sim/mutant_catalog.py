@@ -649,7 +649,7 @@ CATALOG: tuple[Mutant, ...] = (
         "a key goes to its new owner while the old one has messages of it",
         (
             "broker/topic/dispatch/key_order.py",
-            "            state.phase = TRANSITIONS[state.phase, Step.MOVED_AWAY]\n",
+            "            state.phase = TRANSITIONS[state.phase, KeyEvent.MOVED_AWAY]\n",
             "            state.consumer = self._slots.owner(state.slot)\n",
         ),
         workload="cluster",
@@ -2395,8 +2395,8 @@ CATALOG: tuple[Mutant, ...] = (
         "H2: a rollback cancels a committed message that is not in the log yet",
         (
             "broker/topic/schedule/half_messages.py",
-            "if decision is not Decision.RECALL and not is_undecided:",
-            "if decision is Decision.COMMIT and not is_undecided:",
+            "if decision is not HalfMessageDecision.RECALL and not is_undecided:",
+            "if decision is HalfMessageDecision.COMMIT and not is_undecided:",
         ),
         workload="half_messages",
     ),

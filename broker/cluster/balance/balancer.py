@@ -11,7 +11,7 @@ from broker.api.requests import SYSTEM
 from broker.cluster.balance.arrivals import Arrivals
 from broker.cluster.balance.eviction import Eviction
 from broker.cluster.balance.hand_off import HandOffs
-from broker.cluster.balance.leader import Leader
+from broker.cluster.balance.leader import BalanceLeader
 from broker.cluster.balance.load import BusyMeter, report
 from broker.cluster.balance.peer import Connect, Peer
 from broker.cluster.ownership.claims import Claims
@@ -65,7 +65,7 @@ class Balancer:
         self.arrivals = arrivals
         self.hand_offs = HandOffs(registry, connect, clock, limits)
         self._busy = BusyMeter(busy_s, clock, limits.window_s / 2)
-        self.leader = Leader(
+        self.leader = BalanceLeader(
             broker_id=me,
             directory=directory,
             placement=placement,

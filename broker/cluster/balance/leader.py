@@ -45,7 +45,7 @@ MAX_RESIZE_PAUSE_S: Final = 10.0
 _log = logging.getLogger(__name__)
 
 
-class Leader:
+class BalanceLeader:
     """Balances the cluster's load. It runs on every broker, but acts only on the elected leader."""
 
     def __init__(

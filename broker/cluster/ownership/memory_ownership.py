@@ -26,7 +26,7 @@ class Brokers(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class MemoryTopicPlace:
     """Where a non-persistent topic is served. `broker` is its owner, or None for this broker.
 
     `relay` is true if the client cannot reach the owner. This broker must then forward the client's
@@ -37,7 +37,7 @@ class Place:
     relay: bool = False
 
 
-HERE = Place(None)
+HERE = MemoryTopicPlace(None)
 
 
 @dataclass(slots=True)
@@ -90,7 +90,7 @@ class MemoryOwnership:
         found = preferred(topic, self._placement.narrow(topic, candidates))
         return None if found is None or found is me else found
 
-    async def for_lookup(self, topic: str, unreachable_address: str) -> Place:
+    async def for_lookup(self, topic: str, unreachable_address: str) -> MemoryTopicPlace:
         """Decide where a client that looks up the topic should go.
 
         `unreachable_address` is an address to which the client failed to connect, or "".
@@ -98,9 +98,9 @@ class MemoryOwnership:
         await self._placement.refresh(topic)
         while (target := self.known(topic)) is not None:
             if str(target.address) != unreachable_address and not self._is_doubtful(target):
-                return Place(target)
+                return MemoryTopicPlace(target)
             if await self._responds(target):
-                return Place(target, relay=str(target.address) == unreachable_address)
+                return MemoryTopicPlace(target, relay=str(target.address) == unreachable_address)
         return HERE
 
     async def for_opening(self, topic: str) -> BrokerRegistration | None:

@@ -63,7 +63,7 @@ class Verdict(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Decision:
+class OwnerDecision:
     """The outcome of deciding which broker serves a topic.
 
     `former` is the previous owner, if this broker takes the topic from a broker that is still
@@ -84,7 +84,7 @@ class Decision:
     """Whether the topic is new, or its last owner was writing it."""
 
 
-HERE = Decision(Verdict.HERE)
+HERE = OwnerDecision(Verdict.HERE)
 DELEGATION_TIMEOUT_S: Final = 1.0
 """Shorter than a client's timeout for a lookup, so that this broker can still take the topic."""
 MAX_DELEGATED_TOPICS: Final = 128
@@ -207,7 +207,7 @@ class Ownership:
             return None
         return current if current.incarnation == owner.incarnation else None
 
-    async def for_opening(self, owner: Owner | None) -> Decision:
+    async def for_opening(self, owner: Owner | None) -> OwnerDecision:
         """Decide which broker serves a topic that a client is opening on this broker.
 
         If the topic's owner is another live broker, the owner serves the topic. Otherwise this
@@ -216,7 +216,7 @@ class Ownership:
         if owner is None or self._is_me(owner):
             return HERE
         alive = await self.owner_alive(owner)
-        return HERE if alive is None else Decision(Verdict.ELSEWHERE, alive)
+        return HERE if alive is None else OwnerDecision(Verdict.ELSEWHERE, alive)
 
     async def for_lookup(
         self,
@@ -226,7 +226,7 @@ class Ownership:
         *,
         delegated: bool = False,
         port: str = "",
-    ) -> Decision:
+    ) -> OwnerDecision:
         """Decide where a client that looks up the topic should go.
 
         `unreachable_address` is an address to which the client failed to connect, or "".
@@ -242,23 +242,23 @@ class Ownership:
             if delegated or target is None or target.broker_id == self._me().broker_id:
                 return HERE
         if str(target.address) != unreachable_address:
-            return Decision(Verdict.ELSEWHERE, target)
+            return OwnerDecision(Verdict.ELSEWHERE, target)
         result = await self._check_report(target)
         if owner is None or not owned:
             return HERE
         if result is ProbeResult.ALIVE:
-            return Decision(Verdict.RELAY, target)
+            return OwnerDecision(Verdict.RELAY, target)
         # The successor probes the owner again, which must fit into the timeout.
         fits = (
             result is ProbeResult.REFUSED or self._limits.probe_timeout_s < DELEGATION_TIMEOUT_S / 2
         )
         if fits and not delegated and (taker := await self._hand_to_successor(topic, target, port)):
-            return Decision(Verdict.ELSEWHERE, taker, loading=True)
+            return OwnerDecision(Verdict.ELSEWHERE, taker, loading=True)
         start_s = self._limiter.schedule(topic, owner, max_wait_s=self._session_timeout_s())
         if start_s is None:
-            return Decision(Verdict.ELSEWHERE, target)
+            return OwnerDecision(Verdict.ELSEWHERE, target)
         is_due = start_s <= self._clock.monotonic_s()
-        return Decision(
+        return OwnerDecision(
             Verdict.HERE,
             former=owner,
             hold_back=result is ProbeResult.SILENT,

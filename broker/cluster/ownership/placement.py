@@ -28,7 +28,7 @@ _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
+class PlacementRule:
     """The placement policies of a namespace.
 
     `group` lists all namespaces in the same anti-affinity group.
@@ -39,7 +39,7 @@ class Rule:
     group: tuple[str, ...] = ()
 
 
-def eligible(namespace: str, rule: Rule, brokers: Brokers) -> Brokers:
+def eligible(namespace: str, rule: PlacementRule, brokers: Brokers) -> Brokers:
     """Return the brokers that may serve the namespace.
 
     At least one broker is returned, unless `brokers` is empty.
@@ -101,7 +101,7 @@ class Placement:
         self._resolver = resolver
         self._directory = directory
         self._clock = clock
-        self._rules: dict[str, Rule] = {}
+        self._rules: dict[str, PlacementRule] = {}
         """The cached rules, only for namespaces that restrict their brokers."""
         self._groups: dict[tuple[str, str], tuple[str, ...]] = {}
         self._groups_read_s = clock.monotonic_s()
@@ -112,7 +112,7 @@ class Placement:
         policies.
         """
         namespace = _namespace_of(topic)
-        return eligible(namespace, self._rules.get(namespace, Rule()), brokers)
+        return eligible(namespace, self._rules.get(namespace, PlacementRule()), brokers)
 
     async def brokers_for(self, topic: str) -> Brokers:
         """Return the brokers that may serve the topic, after refreshing its placement policies."""
@@ -146,7 +146,7 @@ class Placement:
         tenant, _, local = namespace.partition("/")
         try:
             stored = await self._resolver.stored_for_namespace(tenant, local)
-            rule = Rule(
+            rule = PlacementRule(
                 str(stored.get("primary_brokers", "")),
                 str(stored.get("secondary_brokers", "")),
                 await self._members(tenant, str(stored.get("anti_affinity_group", ""))),
@@ -154,7 +154,7 @@ class Placement:
         except MagnetarError as error:
             _log.debug("the placement of %s could not be read: %s", namespace, error)
             return
-        if rule == Rule():
+        if rule == PlacementRule():
             self._rules.pop(namespace, None)
         else:
             self._rules[namespace] = rule

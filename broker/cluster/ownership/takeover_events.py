@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 from cachetools import FIFOCache
 
 from broker.cluster.ownership.claims import ABANDONED, RELEASED
-from broker.cluster.ownership.ownership import Decision
+from broker.cluster.ownership.ownership import OwnerDecision
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerRegistration
 from metadata.event_recorder import EventRecorder
@@ -32,7 +32,7 @@ class TakeoverEvents:
         self._unfinished = FIFOCache[str, _Takeover](MAX_UNFINISHED)
 
     def claiming(
-        self, topic: str, me: BrokerRegistration, owner: Owner | None, decision: Decision
+        self, topic: str, me: BrokerRegistration, owner: Owner | None, decision: OwnerDecision
     ) -> None:
         """Note that this broker is about to replace the owner in the topic's record."""
         earlier = self._unfinished.pop(topic, None)
@@ -62,7 +62,7 @@ class TakeoverEvents:
             )
 
 
-def _reason(me: BrokerRegistration, owner: Owner, decision: Decision) -> str:
+def _reason(me: BrokerRegistration, owner: Owner, decision: OwnerDecision) -> str:
     if owner == decision.former:
         return f"the owner {'did not respond' if decision.hold_back else 'refused connections'}"
     if owner.incarnation == ABANDONED:

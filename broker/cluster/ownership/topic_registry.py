@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from cachetools import FIFOCache
 
-from broker.cluster.ownership.ownership import HERE, Decision
+from broker.cluster.ownership.ownership import HERE, OwnerDecision
 from broker.settings import BrokerLimits
 from broker.topic.topic import Topic
 from ledger.load_admission import LoadAdmission
@@ -26,7 +26,7 @@ from serverlib.runtime.cycles import free_when_unused
 
 MANY_LOADS: Final = 24
 
-Load = Callable[[str, Decision], Awaitable[Topic]]
+Load = Callable[[str, OwnerDecision], Awaitable[Topic]]
 MAX_FAILURES: Final = 1_000
 FAILURE_KEPT_S: Final = 60.0
 
@@ -82,7 +82,7 @@ class TopicRegistry:
                 f" {self._limits.topics:,} (setting topics)"
             )
 
-    async def obtain(self, name: str, decision: Decision = HERE) -> Topic:
+    async def obtain(self, name: str, decision: OwnerDecision = HERE) -> Topic:
         """Return the topic, loading it if necessary. Raises the error of a failed load."""
         topic = self.get(name)
         if topic is not None:
@@ -108,7 +108,7 @@ class TopicRegistry:
             await asyncio.wait(loads.values(), timeout=timeout_s)
         return [name for name, task in loads.items() if not task.done()]
 
-    def start_loading(self, name: str, decision: Decision) -> asyncio.Task[Topic]:
+    def start_loading(self, name: str, decision: OwnerDecision) -> asyncio.Task[Topic]:
         """Start to load a topic that is not loaded, unless that has begun. Return the task."""
         task = self._loading.get(name)
         if task is None:
@@ -119,7 +119,7 @@ class TopicRegistry:
             task.add_done_callback(lambda done: self._loaded(name, done))
         return task
 
-    async def _run_load(self, name: str, decision: Decision) -> Topic:
+    async def _run_load(self, name: str, decision: OwnerDecision) -> Topic:
         if decision.wait_for_wave is not None:
             await decision.wait_for_wave()
         await self.until_closed(name)

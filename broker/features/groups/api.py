@@ -5,7 +5,7 @@ from enum import Enum, IntEnum
 from itertools import batched
 from typing import Final, NamedTuple
 
-from broker.topic.state.passed import Cause, PassedRanges
+from broker.topic.state.skip_history import Cause, PassedRanges
 from magnetar.errors import MagnetarError
 
 NO_GENERATION: Final = -1
@@ -227,7 +227,7 @@ class AssignedDescription(NamedTuple):
     """Each member with its target assignment."""
 
 
-class Source(IntEnum):
+class CommitSource(IntEnum):
     """Where a committed offset comes from. The numbers are stored."""
 
     CLIENT = 0
@@ -252,7 +252,7 @@ class Commit(NamedTuple):
     """The coordinator only stores this and `metadata`, and returns them to clients."""
     reset_ms: int = 0
     """When a client last moved the offset back. For a deletion, the time as of which it applies."""
-    source: Source = Source.CLIENT
+    source: CommitSource = CommitSource.CLIENT
     passed: PassedRanges = ()
     """The moves that were not ordinary commits, and that the partition may not know yet."""
 

@@ -15,7 +15,7 @@ _INT32: Final = struct.Struct(">i")
 NamedPartitions = frozenset[tuple[str, int]]
 
 
-class Subscription(NamedTuple):
+class MemberSubscription(NamedTuple):
     """The metadata with which a classic consumer joins."""
 
     topics: tuple[str, ...]
@@ -23,7 +23,7 @@ class Subscription(NamedTuple):
     """The partitions that a cooperative consumer keeps during the rebalance."""
 
 
-class _Reader:
+class _MetadataReader:
     def __init__(self, data: bytes) -> None:
         self._data = data
         self._at = 0
@@ -55,26 +55,26 @@ class _Reader:
 def topics_in(metadata: bytes) -> set[str] | None:
     """Return the topics of a consumer's metadata, or None if they cannot be decoded."""
     try:
-        return {*_Reader(metadata[_INT16.size :]).topics()}
+        return {*_MetadataReader(metadata[_INT16.size :]).topics()}
     except GroupError:
         return None
 
 
-def read_subscription(metadata: bytes) -> Subscription:
+def read_subscription(metadata: bytes) -> MemberSubscription:
     """Decode a consumer's metadata. Raises GroupError."""
-    data = _Reader(metadata)
+    data = _MetadataReader(metadata)
     version, topics = data.number(_INT16), data.topics()
     if version < 1:
-        return Subscription(topics, frozenset())
+        return MemberSubscription(topics, frozenset())
     data.take(data.number())  # the assignor's own data
-    return Subscription(topics, data.partitions())
+    return MemberSubscription(topics, data.partitions())
 
 
 def read_assignment(assignment: bytes) -> tuple[NamedPartitions, bytes]:
     """Return an assignment's partitions and its assignor's own data. Raises GroupError."""
     if not assignment:
         return frozenset(), b""
-    data = _Reader(assignment[_INT16.size :])
+    data = _MetadataReader(assignment[_INT16.size :])
     return data.partitions(), data.take(data.number())
 
 

@@ -18,7 +18,7 @@ from broker.features.groups.api import (
     Wanted,
 )
 from broker.features.groups.consumer_protocol import (
-    Subscription,
+    MemberSubscription,
     read_assignment,
     read_subscription,
     with_ids,
@@ -30,7 +30,7 @@ PLAIN_ASSIGNORS: Final = frozenset({"range", "roundrobin", "sticky", "cooperativ
 """The assignors whose members need only their partitions, whatever else an assignment has."""
 
 
-def subscription_of(member: MemberInfo) -> Subscription:
+def subscription_of(member: MemberInfo) -> MemberSubscription:
     """Decode a classic member's metadata for its preferred protocol. Raises GroupError."""
     return read_subscription(next(iter(member.protocols.values()), b""))
 

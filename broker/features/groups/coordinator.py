@@ -23,6 +23,7 @@ from broker.features.groups.api import (
     Beat,
     Caller,
     Commit,
+    CommitSource,
     FindTopics,
     GroupDescription,
     GroupError,
@@ -32,7 +33,6 @@ from broker.features.groups.api import (
     Joined,
     MirroredOffset,
     Problem,
-    Source,
     Synced,
     Wanted,
 )
@@ -56,7 +56,7 @@ from broker.features.groups.views import GroupView, view_of
 from broker.settings import GroupLimits
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import OnDone, done
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from broker.topic.state.state_records import StateRecord
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
@@ -464,7 +464,7 @@ class Coordinator:
         commit = self._store.with_passed(name, commit, cause)
         before = self._store.latest(name, commit.partition)
         if before is None:
-            return commit._replace(time_ms=time_ms, reset_ms=0, source=Source.CLIENT)
+            return commit._replace(time_ms=time_ms, reset_ms=0, source=CommitSource.CLIENT)
         reset_ms, is_same_topic = before.reset_ms, commit[:2] == before[:2]
         if commit.offset < before.offset or before.offset == NO_OFFSET:
             reset_ms = max(time_ms, reset_ms + 1)
@@ -472,7 +472,7 @@ class Coordinator:
         return commit._replace(
             time_ms=time_ms,
             reset_ms=commit.reset_ms or reset_ms,
-            source=Source.CLIENT_AFTER_PEER if has_moved else Source.CLIENT,
+            source=CommitSource.CLIENT_AFTER_PEER if has_moved else CommitSource.CLIENT,
         )
 
     async def restore(self, name: str, commit: Commit) -> None:
@@ -500,7 +500,7 @@ class Coordinator:
             return
         time_ms = max(self._clock.wall_ms(), self._store.time_ms)
         new = Commit(partition, proposal.topic_created_ms, proposal.offset, time_ms=time_ms)
-        new = new._replace(reset_ms=before.reset_ms if before else 0, source=Source.PEER)
+        new = new._replace(reset_ms=before.reset_ms if before else 0, source=CommitSource.PEER)
         is_used = name in self._groups or self._store.used_ms(name) >= proposal.reset_ms
         new = self._store.with_passed(name, new, Cause.PEER)
         if before and proposal.offset == NO_OFFSET and is_used:  # K12: it returns to the peer
@@ -517,7 +517,7 @@ class Coordinator:
             return True
         if before.topic_created_ms > proposal.topic_created_ms:
             return False
-        if before.source is Source.PEER:
+        if before.source is CommitSource.PEER:
             return True
         is_known = proposal.replaces in (before.offset, NO_OFFSET)
         return (proposal.group, before.partition) not in self._store.unmirrored and (

@@ -6,11 +6,11 @@ from typing import Final
 from broker.features.groups.api import (
     CONSUMER,
     AssignedDescription,
+    CommitSource,
     GroupDescription,
     GroupError,
     GroupState,
     Problem,
-    Source,
 )
 from broker.features.groups.consumer_protocol import topics_in
 from broker.features.groups.store import GroupStore
@@ -57,7 +57,9 @@ def expired_offsets(
 ) -> list[str]:
     """Return the partitions that a running group has left, and last committed before this time."""
     commits = store.commits.get(group.group, {}).values()
-    old = (x.partition for x in commits if x.time_ms <= before_ms and x.source is not Source.PEER)
+    old = (
+        x.partition for x in commits if x.time_ms <= before_ms and x.source is not CommitSource.PEER
+    )
     return left_partitions(group, old)
 
 

@@ -28,9 +28,9 @@ from broker.topic.feature import TopicFeature
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import done
 from broker.topic.retention.holds import Hold, HoldKind, KindBacklog
-from broker.topic.state.passed import Cause, Passed
 from broker.topic.state.record_format import FeatureRecord
 from broker.topic.state.replication_state import ReplicationState
+from broker.topic.state.skip_history import Cause, SkipHistory
 from broker.topic.topic import Topic
 from magnetar.errors import MagnetarError
 from metadata.unloaded_state import UnloadedState
@@ -73,13 +73,13 @@ class Groups(TopicFeature):
     def cause_of(self, group: str, ordinal: int) -> Cause | None:
         """Return why a group's offset is past a message, or None if a client has committed it."""
         known = self._passed.get(group)
-        return Cause.UNKNOWN if known is None else Passed(known.ranges).cause_of(ordinal)
+        return Cause.UNKNOWN if known is None else SkipHistory(known.ranges).cause_of(ordinal)
 
     def _note_passed(self, mirrored: MirroredOffset, known: GroupPositioned | None) -> None:
         stored = self._passed.get(mirrored.group)
         if mirrored.offset == NO_OFFSET or (stored is not None and not mirrored.passed):
             return
-        passed = Passed(
+        passed = SkipHistory(
             [(0, (known or mirrored).offset, Cause.UNKNOWN)] if stored is None else stored.ranges
         )
         for first, end, cause in mirrored.passed:

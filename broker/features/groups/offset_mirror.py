@@ -20,7 +20,7 @@ from broker.api.requests import SYSTEM
 from broker.cluster.leaders import Leaders
 from broker.cluster.owner_calls import call_owners
 from broker.cluster.ownership.topic_registry import TopicRegistry
-from broker.features.groups.api import NO_OFFSET, Commit, MirroredOffset, Source
+from broker.features.groups.api import NO_OFFSET, Commit, CommitSource, MirroredOffset
 from broker.features.groups.assignments import Assignment
 from broker.features.groups.coordinator import Coordinator, topic_of
 from broker.features.groups.feature import Groups
@@ -252,7 +252,7 @@ def _mirrored(topic: TopicName, group: str, commit: Commit) -> MirroredOffset:
         offset=commit.offset,
         time_ms=commit.time_ms,
         reset_ms=commit.reset_ms,
-        is_translated=commit.source is Source.PEER,
+        is_translated=commit.source is CommitSource.PEER,
         passed=commit.passed,
     )
 

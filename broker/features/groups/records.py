@@ -9,15 +9,15 @@ from broker.features.groups.api import (
     AssignedMember,
     ClassicProtocols,
     Commit,
+    CommitSource,
     MemberInfo,
     Partition,
-    Source,
     SubscribedTopic,
     Wanted,
 )
-from broker.topic.state.passed import PassedRanges, read_ranges, write_ranges
-from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_fields import FieldReader, Writer
 from broker.topic.state.record_format import FeatureRecord, RecordFormat
+from broker.topic.state.skip_history import PassedRanges, read_ranges, write_ranges
 
 # --- in a topic that groups read
 
@@ -149,7 +149,7 @@ _Record = GroupRecord | GroupPositioned | GroupPassed | LagStarted | OffsetsPend
 
 
 @unique
-class _Kind(IntEnum):
+class _GroupRecordKind(IntEnum):
     GROUP_POSITIONED = 66
     GROUP_STORED = 67
     GROUP_DELETED = 68
@@ -172,49 +172,65 @@ class _Kind(IntEnum):
 def _write(record: _Record) -> Writer:
     match record:
         case GroupPositioned() if record.reset_ms or record.is_translated:
-            out = Writer(_Kind.POSITIONED_WITH_SOURCE).values(record.group, record.offset + 1)
+            out = Writer(_GroupRecordKind.POSITIONED_WITH_SOURCE).values(
+                record.group, record.offset + 1
+            )
             return out.values(record.time_ms, record.reset_ms, record.is_translated)
         case GroupPositioned():
-            out = Writer(_Kind.GROUP_POSITIONED)
+            out = Writer(_GroupRecordKind.GROUP_POSITIONED)
             return out.values(record.group, record.offset + 1, record.time_ms)
         case LagStarted():
-            return Writer(_Kind.LAG_STARTED).values(record.group, record.offset)
+            return Writer(_GroupRecordKind.LAG_STARTED).values(record.group, record.offset)
         case PartitionsAssigned():
-            out = Writer(_Kind.PARTITIONS_ASSIGNED).values(record.group)
+            out = Writer(_GroupRecordKind.PARTITIONS_ASSIGNED).values(record.group)
             return _write_commits(out, record.deletions)
         case GroupStored():
             return _write_group(record)
         case GroupDeleted():
-            return Writer(_Kind.GROUP_DELETED).values(record.group)
+            return Writer(_GroupRecordKind.GROUP_DELETED).values(record.group)
         case GroupPassed():
-            return write_ranges(Writer(_Kind.GROUP_PASSED).values(record.group), record.ranges)
+            return write_ranges(
+                Writer(_GroupRecordKind.GROUP_PASSED).values(record.group), record.ranges
+            )
         case OffsetsCommitted():
             return _write_committed(record)
         case OffsetsPending():
-            out = Writer(_Kind.OFFSETS_PENDING).values(record.transaction_id, record.group)
+            out = Writer(_GroupRecordKind.OFFSETS_PENDING).values(
+                record.transaction_id, record.group
+            )
             return _write_commits(out, record.commits)
         case OffsetsMirrored():
-            return Writer(_Kind.OFFSETS_MIRRORED).values(record.time_ms)
+            return Writer(_GroupRecordKind.OFFSETS_MIRRORED).values(record.time_ms)
         case ExpiryBegun():
-            return Writer(_Kind.EXPIRY_BEGUN).values(record.time_ms)
+            return Writer(_GroupRecordKind.EXPIRY_BEGUN).values(record.time_ms)
         case MemberStored():
-            kind = _Kind.CLASSIC_MEMBER_STORED if record.member.classic else _Kind.MEMBER_STORED
+            kind = (
+                _GroupRecordKind.CLASSIC_MEMBER_STORED
+                if record.member.classic
+                else _GroupRecordKind.MEMBER_STORED
+            )
             return _write_assigned(Writer(kind).values(record.group), record.member)
         case GroupConverted():
-            out = Writer(_Kind.GROUP_CONVERTED).values(record.group, len(record.members))
+            out = Writer(_GroupRecordKind.GROUP_CONVERTED).values(record.group, len(record.members))
             for member in record.members:
                 _write_assigned(out, member)
             return out
         case MemberRemoved():
-            return Writer(_Kind.MEMBER_REMOVED).values(record.group, record.member_id)
+            return Writer(_GroupRecordKind.MEMBER_REMOVED).values(record.group, record.member_id)
 
 
 def _write_committed(record: OffsetsCommitted) -> Writer:
     commits = record.commits
     if not any(one.reset_ms or one.source or one.passed for one in commits):
-        return _write_commits(Writer(_Kind.OFFSETS_COMMITTED).values(record.group), commits)
+        return _write_commits(
+            Writer(_GroupRecordKind.OFFSETS_COMMITTED).values(record.group), commits
+        )
     has_passed = any(one.passed for one in commits)
-    out = Writer(_Kind.COMMITTED_WITH_PASSED if has_passed else _Kind.COMMITTED_WITH_SOURCE)
+    out = Writer(
+        _GroupRecordKind.COMMITTED_WITH_PASSED
+        if has_passed
+        else _GroupRecordKind.COMMITTED_WITH_SOURCE
+    )
     _write_commits(out.values(record.group), commits)
     for one in commits:
         out.values(one.reset_ms, one.source)
@@ -232,7 +248,9 @@ def _write_commits(out: Writer, commits: tuple[Commit, ...]) -> Writer:
 
 
 def _write_group(record: GroupStored) -> Writer:
-    out = Writer(_Kind.GROUP_STORED).values(record.group, record.protocol_type, record.protocol)
+    out = Writer(_GroupRecordKind.GROUP_STORED).values(
+        record.group, record.protocol_type, record.protocol
+    )
     out.values(record.generation, record.leader, record.time_ms, len(record.members))
     for one in record.members:
         out.values(one.member_id, one.instance_id, one.client_id, one.host)
@@ -264,7 +282,7 @@ def _write_assigned(out: Writer, member: AssignedMember) -> Writer:
     return out
 
 
-def _read_assigned(data: Reader) -> AssignedMember:
+def _read_assigned(data: FieldReader) -> AssignedMember:
     head = data.text(), data.text(), data.text(), data.text(), data.number()
     epochs = data.number() - 2, data.number()
     wanted = Wanted(tuple(data.text() for _ in range(data.number())), data.text(), data.text())
@@ -276,77 +294,85 @@ def _read_assigned(data: Reader) -> AssignedMember:
     )
 
 
-def _read_classic(data: Reader) -> AssignedMember:
+def _read_classic(data: FieldReader) -> AssignedMember:
     member = _read_assigned(data)
     return member._replace(classic=ClassicProtocols(data.number(), _read_protocols(data)))
 
 
-def _read_protocols(data: Reader) -> dict[str, bytes]:
+def _read_protocols(data: FieldReader) -> dict[str, bytes]:
     return {data.text(): data.blob() for _ in range(data.number())}
 
 
-def _read_partitions(data: Reader) -> frozenset[Partition]:
+def _read_partitions(data: FieldReader) -> frozenset[Partition]:
     return frozenset((data.blob(), data.number()) for _ in range(data.number()))
 
 
-def _read_group(data: Reader) -> GroupStored:
+def _read_group(data: FieldReader) -> GroupStored:
     head = data.text(), data.text(), data.text(), data.number(), data.text(), data.number()
     return GroupStored(*head, tuple(_read_member(data) for _ in range(data.number())))
 
 
-def _read_member(data: Reader) -> MemberInfo:
+def _read_member(data: FieldReader) -> MemberInfo:
     head = data.text(), data.text(), data.text(), data.text(), data.number(), data.number()
     return MemberInfo(*head, _read_protocols(data), data.blob())
 
 
-def _read_commits(data: Reader) -> tuple[Commit, ...]:
+def _read_commits(data: FieldReader) -> tuple[Commit, ...]:
     return tuple(_read_commit(data) for _ in range(data.number()))
 
 
-def _read_with_sources(data: Reader) -> OffsetsCommitted:
+def _read_with_sources(data: FieldReader) -> OffsetsCommitted:
     group, commits = data.text(), _read_commits(data)
     return OffsetsCommitted(
         group,
-        tuple(x._replace(reset_ms=data.number(), source=Source(data.number())) for x in commits),
+        tuple(
+            x._replace(reset_ms=data.number(), source=CommitSource(data.number())) for x in commits
+        ),
     )
 
 
-def _read_with_passed(data: Reader) -> OffsetsCommitted:
+def _read_with_passed(data: FieldReader) -> OffsetsCommitted:
     record = _read_with_sources(data)
     commits = tuple(one._replace(passed=read_ranges(data)) for one in record.commits)
     return OffsetsCommitted(record.group, commits)
 
 
-def _read_commit(data: Reader) -> Commit:
+def _read_commit(data: FieldReader) -> Commit:
     head = data.text(), data.number(), data.number() - 1
     return Commit(*head, data.text(), data.number(), data.number() - 1)
 
 
-_READERS: Final[Mapping[int, Callable[[Reader], _Record]]] = {
-    _Kind.GROUP_POSITIONED: lambda data: GroupPositioned(
+_READERS: Final[Mapping[int, Callable[[FieldReader], _Record]]] = {
+    _GroupRecordKind.GROUP_POSITIONED: lambda data: GroupPositioned(
         data.text(), data.number() - 1, data.number()
     ),
-    _Kind.POSITIONED_WITH_SOURCE: lambda data: GroupPositioned(
+    _GroupRecordKind.POSITIONED_WITH_SOURCE: lambda data: GroupPositioned(
         data.text(), data.number() - 1, data.number(), data.number(), bool(data.number())
     ),
-    _Kind.LAG_STARTED: lambda data: LagStarted(data.text(), data.number()),
-    _Kind.PARTITIONS_ASSIGNED: lambda data: PartitionsAssigned(data.text(), _read_commits(data)),
-    _Kind.COMMITTED_WITH_SOURCE: _read_with_sources,
-    _Kind.COMMITTED_WITH_PASSED: _read_with_passed,
-    _Kind.GROUP_PASSED: lambda data: GroupPassed(data.text(), read_ranges(data)),
-    _Kind.GROUP_STORED: _read_group,
-    _Kind.GROUP_DELETED: lambda data: GroupDeleted(data.text()),
-    _Kind.OFFSETS_COMMITTED: lambda data: OffsetsCommitted(data.text(), _read_commits(data)),
-    _Kind.OFFSETS_PENDING: lambda data: OffsetsPending(
+    _GroupRecordKind.LAG_STARTED: lambda data: LagStarted(data.text(), data.number()),
+    _GroupRecordKind.PARTITIONS_ASSIGNED: lambda data: PartitionsAssigned(
+        data.text(), _read_commits(data)
+    ),
+    _GroupRecordKind.COMMITTED_WITH_SOURCE: _read_with_sources,
+    _GroupRecordKind.COMMITTED_WITH_PASSED: _read_with_passed,
+    _GroupRecordKind.GROUP_PASSED: lambda data: GroupPassed(data.text(), read_ranges(data)),
+    _GroupRecordKind.GROUP_STORED: _read_group,
+    _GroupRecordKind.GROUP_DELETED: lambda data: GroupDeleted(data.text()),
+    _GroupRecordKind.OFFSETS_COMMITTED: lambda data: OffsetsCommitted(
+        data.text(), _read_commits(data)
+    ),
+    _GroupRecordKind.OFFSETS_PENDING: lambda data: OffsetsPending(
         data.number(), data.text(), _read_commits(data)
     ),
-    _Kind.OFFSETS_MIRRORED: lambda data: OffsetsMirrored(data.number()),
-    _Kind.EXPIRY_BEGUN: lambda data: ExpiryBegun(data.number()),
-    _Kind.MEMBER_STORED: lambda data: MemberStored(data.text(), _read_assigned(data)),
-    _Kind.CLASSIC_MEMBER_STORED: lambda data: MemberStored(data.text(), _read_classic(data)),
-    _Kind.GROUP_CONVERTED: lambda data: GroupConverted(
+    _GroupRecordKind.OFFSETS_MIRRORED: lambda data: OffsetsMirrored(data.number()),
+    _GroupRecordKind.EXPIRY_BEGUN: lambda data: ExpiryBegun(data.number()),
+    _GroupRecordKind.MEMBER_STORED: lambda data: MemberStored(data.text(), _read_assigned(data)),
+    _GroupRecordKind.CLASSIC_MEMBER_STORED: lambda data: MemberStored(
+        data.text(), _read_classic(data)
+    ),
+    _GroupRecordKind.GROUP_CONVERTED: lambda data: GroupConverted(
         data.text(), tuple(_read_classic(data) for _ in range(data.number()))
     ),
-    _Kind.MEMBER_REMOVED: lambda data: MemberRemoved(data.text(), data.text()),
+    _GroupRecordKind.MEMBER_REMOVED: lambda data: MemberRemoved(data.text(), data.text()),
 }
 FORMAT: Final = RecordFormat(_Record, _write, _READERS)

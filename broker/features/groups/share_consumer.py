@@ -19,7 +19,7 @@ from broker.topic.log.stored_entry import StoredEntry, parse_stored
 from broker.topic.pulling.pull_session import FULL_BACKLOG_BYTES, READING_S
 from broker.topic.pulling.pull_trim import delivered_mask, delivered_position, isolate_last_attempt
 from broker.topic.state.cursor import full_mask
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from ledger.position import Position
@@ -35,7 +35,7 @@ class NotLocked(InvalidArgument):
     """A member has settled a record for which it holds no lock."""
 
 
-class Outcome(Enum):
+class RecordOutcome(Enum):
     """What a member does with a locked record. The value is the reason of a dead letter."""
 
     ACCEPT = "accepted"
@@ -49,7 +49,7 @@ class Settled(NamedTuple):
 
     first: int
     last: int
-    outcome: Outcome
+    outcome: RecordOutcome
 
 
 class LockRules(NamedTuple):
@@ -263,16 +263,16 @@ class ShareConsumer:
                 "the member holds no lock for a record; its lock may have ended, and then the"
                 " record is delivered again"
             )
-        parts: dict[Outcome, list[Lock]] = {one: [] for one in Outcome}
+        parts: dict[RecordOutcome, list[Lock]] = {one: [] for one in RecordOutcome}
         ends_s = self._clock.monotonic_s() + self.rules.lock_s
         for lock, mask, outcome in hits:
             lock.mask &= ~mask
             parts[outcome].append(replace(lock, mask=mask, ends_s=ends_s))
-        self._locks = [one for one in self._locks if one.mask] + parts[Outcome.RENEW]
+        self._locks = [one for one in self._locks if one.mask] + parts[RecordOutcome.RENEW]
         self._set_timer()
-        self._release(parts[Outcome.RELEASE], Outcome.RELEASE.value)
-        rejected = self._dead_letter(parts[Outcome.REJECT], Outcome.REJECT.value)
-        writes = self._acknowledge([*parts[Outcome.ACCEPT], *rejected])
+        self._release(parts[RecordOutcome.RELEASE], RecordOutcome.RELEASE.value)
+        rejected = self._dead_letter(parts[RecordOutcome.REJECT], RecordOutcome.REJECT.value)
+        writes = self._acknowledge([*parts[RecordOutcome.ACCEPT], *rejected])
         await asyncio.wait(writes)
         if (error := next(filter(None, (one.result() for one in writes)), None)) is not None:
             raise error
@@ -343,9 +343,9 @@ def _lock_of(delivery: Delivery, entry: StoredEntry, ends_s: float) -> Lock:
 
 def _hits(
     lock: Lock, ranges: Sequence[Settled], lasts: Sequence[int]
-) -> Iterable[tuple[int, Outcome]]:
+) -> Iterable[tuple[int, RecordOutcome]]:
     """Return the bitmap of a lock's messages for each outcome that the ranges give them."""
-    masks: dict[Outcome, int] = {}
+    masks: dict[RecordOutcome, int] = {}
     count = lock.mask.bit_length()
     for at in range(bisect_left(lasts, lock.first), len(ranges)):
         first, last, outcome = ranges[at]

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from broker.features.groups.api import NO_OFFSET, AssignedMember, Commit, Source
+from broker.features.groups.api import NO_OFFSET, AssignedMember, Commit, CommitSource
 from broker.features.groups.records import (
     ExpiryBegun,
     GroupConverted,
@@ -17,7 +17,7 @@ from broker.features.groups.records import (
     OffsetsPending,
     PartitionsAssigned,
 )
-from broker.topic.state.passed import NO_END, Cause, Passed
+from broker.topic.state.skip_history import NO_END, Cause, SkipHistory
 from broker.topic.state.transaction_state import OpenTransaction
 
 COMMITS_PER_RECORD: Final = 200
@@ -87,7 +87,7 @@ class GroupStore:
             return new._replace(passed=()) if new.passed else new
         if new.offset == NO_OFFSET:
             return new._replace(passed=())
-        passed = Passed(unmirrored.passed if unmirrored else ())
+        passed = SkipHistory(unmirrored.passed if unmirrored else ())
         if new.offset < known or known == NO_OFFSET:
             passed.put(new.offset, NO_END, Cause.ACKNOWLEDGED)
         if cause is not None:
@@ -97,7 +97,7 @@ class GroupStore:
     def used_ms(self, group: str) -> int:
         """Return when a group last changed its members or committed in this cluster."""
         commits, stored = self.commits.get(group, {}).values(), self.groups.get(group)
-        times_ms = [one.time_ms for one in commits if one.source is not Source.PEER]
+        times_ms = [one.time_ms for one in commits if one.source is not CommitSource.PEER]
         return max([stored.time_ms if stored else 0, *times_ms])
 
     def apply(self, record: GroupRecord) -> None:
@@ -138,7 +138,7 @@ class GroupStore:
         for one in commits:
             before, key = known.get(one.partition), (group, one.partition)
             is_same = before and (before[:3], before.reset_ms) == (one[:3], one.reset_ms)
-            if not is_same or one.source is Source.PEER or key in self.unmirrored:
+            if not is_same or one.source is CommitSource.PEER or key in self.unmirrored:
                 self.unmirrored[key] = one
             known[one.partition] = one
             self.time_ms = max(self.time_ms, one.time_ms)

@@ -18,13 +18,13 @@ from broker.features.mqtt.events import NO_MESSAGE, Event, disconnect_event
 from broker.features.mqtt.events_pb2 import Connect
 from broker.features.mqtt.publishing.intake import Intake
 from broker.features.mqtt.publishing.publishes import Publishes
-from broker.features.mqtt.reasons import Reason, reason_of
+from broker.features.mqtt.reasons import ReasonCode, reason_of
 from broker.features.mqtt.state.history import Drop
 from broker.features.mqtt.state.journal import Journal, RemoteConnection
 from broker.features.mqtt.state.records import Attached, Opened
 from broker.features.mqtt.state.session import MqttSession
 from broker.features.mqtt.state.store import MqttStore
-from broker.features.mqtt.subscribing import Subscribing
+from broker.features.mqtt.subscribing import SessionSubscribing
 from broker.topic.publishing.message_policies import unencrypted_error
 from magnetar.abridge import MAX_VALUE_CHARACTERS, abridged, quoted
 from magnetar.admin.device_values import Takeover
@@ -38,12 +38,12 @@ _ADMINISTERED: Final = {
     Event.END_SESSION: "an administrator has ended the session",
 }
 _FAULTS: Final = (
-    Reason.KEEP_ALIVE_TIMEOUT,
-    Reason.MALFORMED_PACKET,
-    Reason.PROTOCOL_ERROR,
-    Reason.PACKET_TOO_LARGE,
-    Reason.INVALID_TOPIC_NAME,
-    Reason.INVALID_TOPIC_ALIAS,
+    ReasonCode.KEEP_ALIVE_TIMEOUT,
+    ReasonCode.MALFORMED_PACKET,
+    ReasonCode.PROTOCOL_ERROR,
+    ReasonCode.PACKET_TOO_LARGE,
+    ReasonCode.INVALID_TOPIC_NAME,
+    ReasonCode.INVALID_TOPIC_ALIAS,
 )
 """The reasons for which a broker closes the connection of a faulty client."""
 _ACKNOWLEDGEMENTS: Final = (Event.PUBACK, Event.PUBREC, Event.PUBCOMP)
@@ -80,7 +80,7 @@ class Clients:
         self._delivery = delivery
         self._intake = intake
         self._commit = commit
-        self.subscribing = Subscribing(store, context, journal, delivery)
+        self.subscribing = SessionSubscribing(store, context, journal, delivery)
         self._publishes = Publishes(store, context, journal, intake, self.handle)
         self._busy = self._publishes.busy
         self._timers: dict[MqttSession, asyncio.TimerHandle] = {}
@@ -123,7 +123,7 @@ class Clients:
             self._publishes.release(connection, session, event)
         elif session is not None and kind == Event.CREDIT:
             connection.unread_bytes -= event.credit_bytes
-            if event.reason == Reason.PACKET_TOO_LARGE:
+            if event.reason == ReasonCode.PACKET_TOO_LARGE:
                 self._delivery.dropped(session, Drop.TOO_LARGE)
             self._delivery.wake(session)
         elif (busy := self._busy.get(connection.client_id)) and (
@@ -217,7 +217,7 @@ class Clients:
             self._send_taken_over(connection)
         else:
             problem = "the topic's owner has ended this connection while it was unreachable"
-            self._journal.send(connection, disconnect_event(Reason.SERVER_UNAVAILABLE, problem))
+            self._journal.send(connection, disconnect_event(ReasonCode.SERVER_UNAVAILABLE, problem))
 
     def _take_attached(self, connection: RemoteConnection) -> MqttSession | None:
         """Return the session that a connection had in an earlier stream, and end its suspension."""
@@ -230,7 +230,7 @@ class Clients:
         return session
 
     def _send_taken_over(self, connection: RemoteConnection) -> None:
-        self._journal.send(connection, disconnect_event(Reason.SESSION_TAKEN_OVER, _TAKEN_OVER))
+        self._journal.send(connection, disconnect_event(ReasonCode.SESSION_TAKEN_OVER, _TAKEN_OVER))
 
     def _administer(self, caller: RemoteConnection, request: Event) -> None:
         """Close a client's connection, and perhaps end its session. The will is not discarded."""
@@ -242,7 +242,7 @@ class Clients:
             return
         opened, problem = session.opened, _ADMINISTERED[request.kind]
         if (old := self._delivery.online.get(session)) is not None:
-            self._journal.send(old, disconnect_event(Reason.ADMINISTRATIVE_ACTION, problem))
+            self._journal.send(old, disconnect_event(ReasonCode.ADMINISTRATIVE_ACTION, problem))
         if old is not None or request.kind == Event.END_SESSION:
             self._note_disconnect(old or caller, problem)
         if request.kind == Event.END_SESSION:
@@ -271,7 +271,7 @@ class Clients:
         """
         if session not in self._successors:
             self._send_taken_over(old)
-            lost = disconnect_event(Reason.SUCCESS, may_return=True)
+            lost = disconnect_event(ReasonCode.SUCCESS, may_return=True)
             self._timers[session] = asyncio.get_running_loop().call_later(
                 TAKEOVER_TIMEOUT_S, self._handle_and_commit, old, lost
             )
@@ -296,14 +296,14 @@ class Clients:
             if len(self._store.sessions) < self._limits.max_sessions:
                 return None
             return Refusal(
-                Reason.QUOTA_EXCEEDED,
+                ReasonCode.QUOTA_EXCEEDED,
                 f"limit of sessions reached ({self._limits.max_sessions:,} per topic; setting"
                 " mqtt.max_sessions); use another topic",
             )
         is_own = session.opened.role in ("", wanted.role, wanted.former_role)
         if not is_own and not wanted.is_administrator:
             return Refusal(
-                Reason.NOT_AUTHORIZED,
+                ReasonCode.NOT_AUTHORIZED,
                 f"client id {quoted(wanted.client_id)} belongs to another role; use another id",
             )
         is_resumed = session.is_persistent and not wanted.clean_start
@@ -311,7 +311,7 @@ class Clients:
         for one in session.subscriptions if must_check and is_resumed else ():
             if not any(covers(granted, without_share(one)) for granted in wanted.readable):
                 return Refusal(
-                    Reason.NOT_AUTHORIZED,
+                    ReasonCode.NOT_AUTHORIZED,
                     f"the session subscribes to {quoted(one)}, which its role may not read; grant"
                     " that, or connect with a clean start",
                 )
@@ -324,7 +324,7 @@ class Clients:
             self._suspend(session)
             return
         opened = session.opened
-        if event.reason == Reason.SUCCESS:
+        if event.reason == ReasonCode.SUCCESS:
             opened = opened._replace(will=b"")
         if event.expiry_s is not None and session.is_persistent:
             opened = opened._replace(
@@ -400,7 +400,7 @@ class Clients:
 
 def _reason_in(disconnect: Event) -> str:
     """Describe a DISCONNECT to which the client's broker has added no text."""
-    if disconnect.reason == Reason.SUCCESS:
+    if disconnect.reason == ReasonCode.SUCCESS:
         return "the client has disconnected"
     return f"the connection has ended with the reason code {disconnect.reason:#04x}"
 

@@ -18,7 +18,7 @@ from broker.features.mqtt.events_pb2 import Connect, Message
 from broker.features.mqtt.links.broker_link import BrokerLink
 from broker.features.mqtt.publishing.intake import Intake
 from broker.features.mqtt.publishing.reserved_topics import is_reserved
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from broker.features.mqtt.retained.browser import RetainedBrowser
 from broker.features.mqtt.retained.storage import RetainedStorage
 from broker.features.mqtt.state.journal import Journal, RemoteConnection
@@ -191,7 +191,10 @@ class MqttCoordinator:
         """
         link = BrokerLink(self, session, request)
         if self._host.standby:
-            problem, reason = f"{self._host.name}: {self._host.standby}", Reason.SERVER_UNAVAILABLE
+            problem, reason = (
+                f"{self._host.name}: {self._host.standby}",
+                ReasonCode.SERVER_UNAVAILABLE,
+            )
             link.send([disconnect_event(reason, problem)])
             raise ConnectionFailed(problem)
         for other in [one for one in self.links if link.id and one.id == link.id]:

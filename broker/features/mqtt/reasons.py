@@ -23,7 +23,7 @@ from magnetar.errors import (
 )
 
 
-class Reason(IntEnum):
+class ReasonCode(IntEnum):
     SUCCESS = 0x00
     DISCONNECT_WITH_WILL = 0x04
     NO_SUBSCRIPTION_EXISTED = 0x11
@@ -50,27 +50,27 @@ class Reason(IntEnum):
     MAXIMUM_CONNECT_TIME = 0xA0
 
 
-def reason_of(error: MagnetarError) -> Reason:
+def reason_of(error: MagnetarError) -> ReasonCode:
     """Return the reason code to send for an error."""
-    if (reason := own_code(error, Reason)) is not None:
+    if (reason := own_code(error, ReasonCode)) is not None:
         return reason
     match error:
         case ClosedByAdministrator():
-            return Reason.ADMINISTRATIVE_ACTION
+            return ReasonCode.ADMINISTRATIVE_ACTION
         case ConnectionReplaced():
-            return Reason.SESSION_TAKEN_OVER
+            return ReasonCode.SESSION_TAKEN_OVER
         case TooManyConnections():
-            return Reason.QUOTA_EXCEEDED
+            return ReasonCode.QUOTA_EXCEEDED
         case CredentialsEnded():
-            return Reason.MAXIMUM_CONNECT_TIME
+            return ReasonCode.MAXIMUM_CONNECT_TIME
         case LoginOutdated():
-            return Reason.SERVER_UNAVAILABLE
+            return ReasonCode.SERVER_UNAVAILABLE
         case Unauthorized():
-            return Reason.NOT_AUTHORIZED
+            return ReasonCode.NOT_AUTHORIZED
         case BacklogQuotaExceeded() | MessageTooLarge() | ProducerBusy() | ConsumerBusy():
-            return Reason.QUOTA_EXCEEDED
+            return ReasonCode.QUOTA_EXCEEDED
         case InvalidFrame():
-            return Reason.MALFORMED_PACKET
+            return ReasonCode.MALFORMED_PACKET
         case ConnectionFailed() | NotOwner():
-            return Reason.SERVER_UNAVAILABLE
-    return Reason.UNSPECIFIED_ERROR
+            return ReasonCode.SERVER_UNAVAILABLE
+    return ReasonCode.UNSPECIFIED_ERROR

@@ -15,7 +15,7 @@ from broker.cluster.links.link import LinkContext
 from broker.cluster.links.server import LinkServer
 from broker.features.context import RequestContext
 from broker.features.mqtt.links.link import MqttLink
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from magnetar.admin.access_values import AccessQuestion
 from magnetar.errors import Unauthorized
 from magnetar.mqtt_filters import (
@@ -225,7 +225,7 @@ class MqttRequests:
 
     def draining(self) -> None:
         """Tell the connected clients to connect again, because this broker is being drained."""
-        error = Refusal(Reason.USE_ANOTHER_SERVER, "the broker is draining; use another one")
+        error = Refusal(ReasonCode.USE_ANOTHER_SERVER, "the broker is draining; use another one")
         for link in [*self.links.values()]:
             link.disconnect_all(error)
 

@@ -9,7 +9,7 @@ from broker.features.mqtt.dispatch.delivery import Delivery
 from broker.features.mqtt.events import Event
 from broker.features.mqtt.events_pb2 import Filter
 from broker.features.mqtt.messages import MAX_QOS
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from broker.features.mqtt.state.journal import Journal, RemoteConnection
 from broker.features.mqtt.state.records import Ended, Opened, Queued, Subscribed, Unsubscribed
 from broker.features.mqtt.state.session import GROUP_PREFIX, MqttSession
@@ -26,7 +26,7 @@ IF_NEW: Final = 1
 _log = logging.getLogger(__name__)
 
 
-class Subscribing:
+class SessionSubscribing:
     """Changes the subscriptions of sessions, and starts the retained messages for new ones."""
 
     def __init__(
@@ -113,14 +113,14 @@ class Subscribing:
         if self._refusals.should_log(problem):
             client_id, name = quoted(session.opened.client_id), quoted(topic_filter)
             _log.warning("MQTT client %s cannot subscribe to %s: %s", client_id, name, problem)
-        return Reason.QUOTA_EXCEEDED
+        return ReasonCode.QUOTA_EXCEEDED
 
     def _remove(self, session: MqttSession, wanted: Filter) -> int:
         if wanted.filter not in session.subscriptions:
-            return Reason.NO_SUBSCRIPTION_EXISTED
+            return ReasonCode.NO_SUBSCRIPTION_EXISTED
         self._journal.change(Unsubscribed(session.id, wanted.filter), session.is_durable)
         self.end_if_unused(wanted.filter)
-        return Reason.SUCCESS
+        return ReasonCode.SUCCESS
 
     def end_if_unused(self, share: str) -> None:
         """End a shared subscription without members. Any other filter is ignored."""
@@ -148,5 +148,5 @@ def _earlier_results(session: MqttSession, request: Event) -> Iterator[Filter]:
             yield Filter(reason=one.reason)
         else:
             yield Filter(
-                reason=one.qos if one.filter in session.subscriptions else Reason.QUOTA_EXCEEDED
+                reason=one.qos if one.filter in session.subscriptions else ReasonCode.QUOTA_EXCEEDED
             )

@@ -9,9 +9,9 @@ from broker.features.mqtt.events_pb2 import Message as MqttMessage
 from broker.features.mqtt.publishing.reserved_topics import is_reserved
 from broker.features.queues.routing.message import (
     MAX_TTL_MS,
+    BasicProperty,
     Fields,
     Message,
-    Property,
     join_properties,
     parse_properties,
 )
@@ -51,24 +51,24 @@ def to_exchange(message: MqttMessage, append_time_ms: int, ttl_ms: int) -> Messa
     pairs = [*zip(texts[::2], texts[1::2], strict=True)]
     headers: Table = {name: text for name, text in reversed(pairs) if _is_short(name.encode())}
     headers.pop(WHOLE_TOPIC_HEADER, None)  # or a client could name a topic that it may not use
-    fields: Fields = {Property.DELIVERY_MODE: b"\2" if message.qos else b"\1"}
+    fields: Fields = {BasicProperty.DELIVERY_MODE: b"\2" if message.qos else b"\1"}
     content_type = known.get(_CONTENT_TYPE)
     if content_type is not None and content_type.isascii() and _is_short(content_type):
-        fields[Property.CONTENT_TYPE] = content_type
+        fields[BasicProperty.CONTENT_TYPE] = content_type
     if (correlation := known.get(_CORRELATION_DATA)) is not None:
         if _is_short(correlation) and _is_text(correlation):
-            fields[Property.CORRELATION_ID] = correlation
+            fields[BasicProperty.CORRELATION_ID] = correlation
         else:
             headers[CORRELATION_HEADER] = correlation
     if (response_topic := known.get(_RESPONSE_TOPIC)) is not None:
         headers[REPLY_TOPIC_HEADER] = routing_key_of(response_topic.decode(errors="replace"))
     if ttl_ms:
-        fields[Property.EXPIRATION] = b"%d" % min(-(-ttl_ms // 1000) * 1000, MAX_TTL_MS)
-        fields[Property.TIMESTAMP] = (append_time_ms // 1000).to_bytes(8)
+        fields[BasicProperty.EXPIRATION] = b"%d" % min(-(-ttl_ms // 1000) * 1000, MAX_TTL_MS)
+        fields[BasicProperty.TIMESTAMP] = (append_time_ms // 1000).to_bytes(8)
     if not _is_short(key := routing_key_of(message.topic).encode()):
         key, headers[WHOLE_TOPIC_HEADER] = key[:MAX_SHORT_STRING_BYTES], message.topic
     if headers:
-        fields[Property.HEADERS] = _encode_headers(headers)
+        fields[BasicProperty.HEADERS] = _encode_headers(headers)
     properties = parse_properties(join_properties(fields))
     return Message(JOINED_EXCHANGE, key.decode(errors="ignore"), properties, message.payload)
 
@@ -77,12 +77,12 @@ def to_mqtt(message: Message, topic: str) -> MqttMessage:
     """Convert a message of the exchange. It gets QoS 1, so that offline sessions keep it."""
     fields, headers = message.properties.fields, dict(message.properties.headers)
     known: dict[int, bytes] = {}
-    if (content_type := fields.get(Property.CONTENT_TYPE)) and _is_text(content_type):
+    if (content_type := fields.get(BasicProperty.CONTENT_TYPE)) and _is_text(content_type):
         known[_CONTENT_TYPE] = content_type
     reply_key = headers.pop(REPLY_TOPIC_HEADER, None)
     if isinstance(reply_key, str) and (response_topic := topic_of(reply_key)):
         known[_RESPONSE_TOPIC] = response_topic.encode()
-    correlation = headers.pop(CORRELATION_HEADER, fields.get(Property.CORRELATION_ID))
+    correlation = headers.pop(CORRELATION_HEADER, fields.get(BasicProperty.CORRELATION_ID))
     correlation = correlation.encode() if isinstance(correlation, str) else correlation
     if isinstance(correlation, bytes) and len(correlation) <= MAX_VALUE_BYTES:
         known[_CORRELATION_DATA] = correlation

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Final
 
-from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_fields import FieldReader, Writer
 from broker.topic.state.record_format import FeatureRecord, RecordFormat
 
 KIND: Final = 120
@@ -20,7 +20,7 @@ def _write(record: Forwarded) -> Writer:
     return Writer(KIND).values(0 if record.ordinal is None else record.ordinal + 1)
 
 
-def _read(data: Reader) -> Forwarded:
+def _read(data: FieldReader) -> Forwarded:
     return Forwarded(number - 1 if (number := data.number()) else None)
 
 

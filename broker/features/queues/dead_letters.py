@@ -11,7 +11,7 @@ from functools import partial
 from broker.features.queues.backlogs import QueueBacklogs
 from broker.features.queues.context import QueueContext, QueueHost
 from broker.features.queues.exchanges.unroutable import sample_of
-from broker.features.queues.routing.deaths import Reason, dead_letter, is_cycle
+from broker.features.queues.routing.deaths import DeathReason, dead_letter, is_cycle
 from broker.features.queues.routing.message import Message, message_at
 from broker.features.queues.routing.policies import Policies
 from broker.features.queues.routing.topology import Topology
@@ -19,19 +19,19 @@ from broker.features.queues.routing.values import SUBSCRIPTION, Queue
 from broker.topic.dispatch.dead_letter_port import DeadLetters
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.on_done import OnDone
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.entry import indexes_of
 from magnetar.runtime.clock import yield_to_loop
 
-_CAUSES = {Reason.EXPIRED: Cause.EXPIRED, Reason.MAX_LENGTH: Cause.OVERFLOWED}
+_CAUSES = {DeathReason.EXPIRED: Cause.EXPIRED, DeathReason.MAX_LENGTH: Cause.OVERFLOWED}
 
 
 @dataclass(slots=True)
 class _Part:
     entry: StoredEntry
     mask: int
-    reason: Reason
+    reason: DeathReason
     epoch: int
     done: OnDone
     attempts: int = 0
@@ -96,7 +96,7 @@ class ExchangeDeadLetters(DeadLetters):
         Without a dead-letter exchange they are discarded, except that expired ones follow the
         topic's policy `dead_letter_expired`.
         """
-        why = Reason(reason) if reason in [*Reason] else Reason.DELIVERY_LIMIT
+        why = DeathReason(reason) if reason in [*DeathReason] else DeathReason.DELIVERY_LIMIT
         part = _Part(entry, mask, why, self._subscription.epoch, done, attempts)
         policies = self._owners.current_policies(self._namespace)
         if policies is None or self._has_exchange(policies):
@@ -111,7 +111,7 @@ class ExchangeDeadLetters(DeadLetters):
         return self._queue.rules.dead_letter_exchange is not None
 
     def _discard(self, part: _Part) -> None:
-        if part.reason is Reason.EXPIRED and self._host.policies.dead_letter_expired:
+        if part.reason is DeathReason.EXPIRED and self._host.policies.dead_letter_expired:
             self._host.dead_letters.forward(
                 SUBSCRIPTION, part.entry, part.mask, part.attempts, part.reason, part.done
             )

@@ -7,7 +7,7 @@ from array import array
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
-from broker.features.queues.routing.deaths import Reason
+from broker.features.queues.routing.deaths import DeathReason
 from broker.features.queues.routing.policies import MAX_NUMBER
 from broker.features.queues.routing.values import QueueRules
 from broker.topic.forwarding.copies import payload_bytes
@@ -209,7 +209,7 @@ class QueueLength:
                         dropped |= 1 << index
                         room += 1
                     room_bytes += self._sizes.of([(first + index, 1)])
-                expiry.discard(entry, dropped, Reason.MAX_LENGTH)
+                expiry.discard(entry, dropped, DeathReason.MAX_LENGTH)
                 self._overflowed(dropped.bit_count(), self.messages)
                 self._operations.note_first_ready(kept[0][0] if kept else first)
                 if room >= 0 and room_bytes >= 0:

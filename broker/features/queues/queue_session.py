@@ -11,12 +11,12 @@ from broker.cluster.links import link_pb2 as pb
 from broker.cluster.links.deliveries import Deliveries
 from broker.cluster.links.session import Later, LinkSession
 from broker.features.queues.owned_queue import LinkedConsumer, OwnedQueue
-from broker.features.queues.routing.deaths import Reason
+from broker.features.queues.routing.deaths import DeathReason
 from broker.features.queues.routing.policies import CLASSIC
 from broker.features.queues.routing.values import SUBSCRIPTION
 from broker.topic.on_done import done
 from broker.topic.publishing.own_producer import OwnProducer
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from ledger.offload.waiting import RETRY_S, StoreUnavailable, short_wait
 from magnetar.admin.connection_values import ClientInfo
 from magnetar.entry import EntryView, parse_prefix, select
@@ -405,7 +405,7 @@ class QueueSession:
     async def _reject(self, consumer: LinkedConsumer | None, position: MessagePosition) -> None:
         session = None if consumer is None else consumer.session
         try:
-            await self._queue.operations.reject(session, position, Reason.REJECTED)
+            await self._queue.operations.reject(session, position, DeathReason.REJECTED)
         except InvalidArgument:
             return
         except StoreUnavailable:

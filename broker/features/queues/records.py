@@ -16,7 +16,7 @@ from broker.features.queues.routing.values import (
     QueueState,
 )
 from broker.features.queues.ttl_history import TtlHistory
-from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_fields import FieldReader, Writer
 from broker.topic.state.record_format import FeatureRecord, RecordFormat
 
 
@@ -43,7 +43,7 @@ _PRIORITY_OFFSET: Final = 1 << 31
 
 
 @unique
-class _Kind(IntEnum):
+class _QueueRecordKind(IntEnum):
     EXCHANGE = 97
     QUEUE = 98
     BINDING = 99
@@ -102,83 +102,89 @@ def _write(record: QueueRecord) -> Writer:
     match record:
         case Change(Exchange() as one):
             flags = one.durable, one.auto_delete, one.internal
-            out = Writer(_Kind.EXCHANGE).values(one.name, one.type, *flags, one.arguments)
+            out = Writer(_QueueRecordKind.EXCHANGE).values(
+                one.name, one.type, *flags, one.arguments
+            )
         case Change(Queue() as queue) if queue.declarer:
-            out = _write_queue(_Kind.QUEUE_WITH_DECLARER, queue).values(queue.declarer)
+            out = _write_queue(_QueueRecordKind.QUEUE_WITH_DECLARER, queue).values(queue.declarer)
         case Change(Queue() as queue):
-            out = _write_queue(_Kind.QUEUE, queue)
+            out = _write_queue(_QueueRecordKind.QUEUE, queue)
         case Change(Binding() as binding):
-            out = Writer(_Kind.BINDING).values(*binding)
+            out = Writer(_QueueRecordKind.BINDING).values(*binding)
         case Change(Policy() as policy):
-            out = Writer(_Kind.POLICY).values(policy.name, policy.is_operator, policy.pattern)
+            out = Writer(_QueueRecordKind.POLICY).values(
+                policy.name, policy.is_operator, policy.pattern
+            )
             out.values(policy.apply_to, policy.priority + _PRIORITY_OFFSET, policy.definition)
         case Change(Defaults(queue_type, delivery_limit, timeout_ms)):
             numbers = (0 if one is None else one + 1 for one in (delivery_limit, timeout_ms))
-            out = Writer(_Kind.DEFAULTS).values(queue_type, *numbers)
+            out = Writer(_QueueRecordKind.DEFAULTS).values(queue_type, *numbers)
         case Change(MqttJoin()):
-            out = Writer(_Kind.MQTT_JOIN)
+            out = Writer(_QueueRecordKind.MQTT_JOIN)
         case TtlHistory(ordinals, ttls_ms):
-            return Writer(_Kind.TTL_HISTORY).values(len(ordinals), *ordinals, *ttls_ms)
+            return Writer(_QueueRecordKind.TTL_HISTORY).values(len(ordinals), *ordinals, *ttls_ms)
         case LeasesChanged():
-            return Writer(_Kind.LEASES_CHANGED).values(record.has_leases)
+            return Writer(_QueueRecordKind.LEASES_CHANGED).values(record.has_leases)
         case QueueSet(Queue() as queue):
             flags = record.owns_topic, record.had_consumer, record.has_delivered
-            return _write_queue(_Kind.QUEUE_SET, queue).values(*flags)
+            return _write_queue(_QueueRecordKind.QUEUE_SET, queue).values(*flags)
         case _:
-            return Writer(_Kind.QUEUE_UNSET)
+            return Writer(_QueueRecordKind.QUEUE_UNSET)
     return out.values(record.is_removal)
 
 
-def _write_queue(kind: _Kind, one: Queue) -> Writer:
+def _write_queue(kind: _QueueRecordKind, one: Queue) -> Writer:
     out = Writer(kind).values(one.name, one.durable, one.auto_delete, one.arguments)
     return out.values(one.holder, one.incarnation, one.generation, one.state)
 
 
-def _flag(data: Reader) -> bool:
+def _flag(data: FieldReader) -> bool:
     return bool(data.number())
 
 
-def _read_exchange(data: Reader) -> Exchange:
+def _read_exchange(data: FieldReader) -> Exchange:
     return Exchange(data.text(), data.text(), _flag(data), _flag(data), _flag(data), data.blob())
 
 
-def _read_queue(data: Reader) -> Queue:
+def _read_queue(data: FieldReader) -> Queue:
     declared = data.text(), _flag(data), _flag(data), data.blob()
     return Queue(*declared, data.text(), data.text(), data.number(), QueueState(data.number()))
 
 
-def _read_binding(data: Reader) -> Binding:
+def _read_binding(data: FieldReader) -> Binding:
     return Binding(data.text(), data.text(), data.text(), data.blob(), _flag(data))
 
 
-def _read_policy(data: Reader) -> Policy:
+def _read_policy(data: FieldReader) -> Policy:
     named = data.text(), _flag(data), data.text(), data.text()
     return Policy(*named, data.number() - _PRIORITY_OFFSET, data.blob())
 
 
-def _read_defaults(data: Reader) -> Defaults:
+def _read_defaults(data: FieldReader) -> Defaults:
     return Defaults(data.text(), *(one - 1 if one else None for one in data.numbers(2)))
 
 
-def _read_ttls(data: Reader) -> TtlHistory:
+def _read_ttls(data: FieldReader) -> TtlHistory:
     count = data.number()
     return TtlHistory(tuple(data.numbers(count)), tuple(data.numbers(count)))
 
 
-_READERS: Final[dict[int, Callable[[Reader], QueueRecord]]] = {
-    _Kind.EXCHANGE: lambda data: Change(_read_exchange(data), _flag(data)),
-    _Kind.QUEUE: lambda data: Change(_read_queue(data), _flag(data)),
-    _Kind.QUEUE_WITH_DECLARER: lambda data: Change(
+_READERS: Final[dict[int, Callable[[FieldReader], QueueRecord]]] = {
+    _QueueRecordKind.EXCHANGE: lambda data: Change(_read_exchange(data), _flag(data)),
+    _QueueRecordKind.QUEUE: lambda data: Change(_read_queue(data), _flag(data)),
+    _QueueRecordKind.QUEUE_WITH_DECLARER: lambda data: Change(
         replace(_read_queue(data), declarer=data.text()), _flag(data)
     ),
-    _Kind.BINDING: lambda data: Change(_read_binding(data), _flag(data)),
-    _Kind.POLICY: lambda data: Change(_read_policy(data), _flag(data)),
-    _Kind.DEFAULTS: lambda data: Change(_read_defaults(data), _flag(data)),
-    _Kind.MQTT_JOIN: lambda data: Change(MqttJoin(), _flag(data)),
-    _Kind.LEASES_CHANGED: lambda data: LeasesChanged(_flag(data)),
-    _Kind.QUEUE_SET: lambda data: QueueSet(_read_queue(data), *map(bool, data.numbers(3))),
-    _Kind.TTL_HISTORY: _read_ttls,
-    _Kind.QUEUE_UNSET: lambda _data: QueueSet(None),
+    _QueueRecordKind.BINDING: lambda data: Change(_read_binding(data), _flag(data)),
+    _QueueRecordKind.POLICY: lambda data: Change(_read_policy(data), _flag(data)),
+    _QueueRecordKind.DEFAULTS: lambda data: Change(_read_defaults(data), _flag(data)),
+    _QueueRecordKind.MQTT_JOIN: lambda data: Change(MqttJoin(), _flag(data)),
+    _QueueRecordKind.LEASES_CHANGED: lambda data: LeasesChanged(_flag(data)),
+    _QueueRecordKind.QUEUE_SET: lambda data: QueueSet(
+        _read_queue(data), *map(bool, data.numbers(3))
+    ),
+    _QueueRecordKind.TTL_HISTORY: _read_ttls,
+    _QueueRecordKind.QUEUE_UNSET: lambda _data: QueueSet(None),
 }
 FORMAT: Final = RecordFormat(QueueRecord, _write, _READERS)
 
@@ -189,6 +195,6 @@ def encode_change(change: Change) -> bytes:
 
 
 def decode_change(data: bytes) -> Change:
-    change = _READERS[data[1]](Reader(data))
+    change = _READERS[data[1]](FieldReader(data))
     assert isinstance(change, Change)
     return change

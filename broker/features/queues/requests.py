@@ -34,7 +34,7 @@ from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.router import Router
 from broker.features.queues.existing_topics import changes_what_is_kept
 from broker.features.queues.limits import max_body_bytes
-from broker.features.queues.routing.deaths import Reason, as_published, dead_letter
+from broker.features.queues.routing.deaths import DeathReason, as_published, dead_letter
 from broker.features.queues.routing.matchers import Condition
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.names import (
@@ -689,7 +689,7 @@ def _dead_letter_queues(
         visited.add(step)
         key = queue.rules.dead_letter_routing_key
         letter = dead_letter(
-            letter, queue.name, Reason.EXPIRED, now_ms=0, exchange=exchange, key=key
+            letter, queue.name, DeathReason.EXPIRED, now_ms=0, exchange=exchange, key=key
         )
         for target in topology.route(exchange, letter):
             found[target.name] = target

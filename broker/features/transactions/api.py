@@ -56,7 +56,7 @@ class Action(StrEnum):
     DISCARD = "discard"
 
 
-class Step(NamedTuple):
+class TransactionStep(NamedTuple):
     """A request to the owner of a topic. Each except BEGIN can be repeated without harm."""
 
     action: Action
@@ -78,7 +78,9 @@ class StepResult(NamedTuple):
     """For BEGIN, whether the transaction is open in the step's participants."""
 
 
-Route = Callable[[Step, Sequence[str]], Awaitable[Mapping[str, StepResult | MagnetarError]]]
+Route = Callable[
+    [TransactionStep, Sequence[str]], Awaitable[Mapping[str, StepResult | MagnetarError]]
+]
 """Applies a step at the owners of these topics, and returns each one's result in bounded time."""
 
 

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 
 from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.api.transactions import Status, TransactionInfo, shown
-from broker.features.transactions.api import Action, Step, StepResult, StillEnding, Use
+from broker.features.transactions.api import Action, StepResult, StillEnding, TransactionStep, Use
 from broker.features.transactions.context import TransactionContext
 from broker.features.transactions.records import (
     CoordinatorRecord,
@@ -253,7 +253,7 @@ class TransactionCoordinator:
         # A Kafka producer's batches name no id, so they could enter a transaction that was lost.
         if write is None or (transaction.info.transactional_id and not transaction.is_durable):
             await self._stored(write)
-        results = await self.context.route(Step(Action.JOIN, transaction.info), topics)
+        results = await self.context.route(TransactionStep(Action.JOIN, transaction.info), topics)
         if write is not None:
             await succeeded(write)
         transaction.is_durable = True
@@ -367,7 +367,7 @@ class TransactionCoordinator:
         left, missing = [*transaction.participants], set[str]()
         backoff = Backoff(None, FIRST_RETRY_S, MAX_RETRY_S)
         while True:
-            results = await self.context.route(Step(action, transaction.info), left)
+            results = await self.context.route(TransactionStep(action, transaction.info), left)
             # A topic must be missing twice, because a broker's view of the metadata can lag.
             before, missing = missing, {x for x in left if isinstance(results[x], NO_SUCH_TOPIC)}
             gone = before & missing

@@ -23,7 +23,7 @@ from broker.topic.topic import Topic
 from magnetar.errors import MagnetarError
 
 
-class Transactions(TopicFeature):
+class TransactionFeature(TopicFeature):
     """The transactions in which a topic takes part, and those that it coordinates."""
 
     records = records.FORMAT
@@ -104,5 +104,5 @@ class Transactions(TopicFeature):
 
 def count_unfinished(topic: Topic) -> int:
     """Return the number of unfinished transactions that a topic coordinates."""
-    found = topic.features.get(Transactions)
+    found = topic.features.get(TransactionFeature)
     return 0 if found is None else len(found.store.unfinished)

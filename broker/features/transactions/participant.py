@@ -13,7 +13,7 @@ from broker.features.groups.coordinator import Coordinator
 from broker.features.groups.records import OffsetsPending
 from broker.features.groups.store import committed, pending_offsets
 from broker.features.transactions import acknowledgements
-from broker.features.transactions.api import Action, Step, StepResult
+from broker.features.transactions.api import Action, StepResult, TransactionStep
 from broker.features.transactions.context import TransactionContext
 from broker.features.transactions.coordinator import NO_SUCH_TOPIC
 from broker.topic.log.topic_log import TopicLog
@@ -298,7 +298,9 @@ class Participant:
                 return
 
     async def _resolve(self, info: TransactionInfo, before: set[int], missing: set[int]) -> None:
-        results = await self._context.route(Step(Action.RESOLVE, info), [info.coordinator])
+        results = await self._context.route(
+            TransactionStep(Action.RESOLVE, info), [info.coordinator]
+        )
         result = results[info.coordinator]
         if isinstance(result, NO_SUCH_TOPIC):
             missing.add(info.transaction_id)

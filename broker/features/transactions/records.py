@@ -8,7 +8,7 @@ from typing import Final
 
 from broker.api.transactions import NO_PRODUCER, ProducerEpoch, Status, TransactionInfo
 from broker.features.transactions.api import Use
-from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_fields import FieldReader, Writer
 from broker.topic.state.record_format import FeatureRecord, RecordFormat
 from broker.topic.state.transaction_records import read_info, read_producer, write_info
 
@@ -78,7 +78,7 @@ CoordinatorRecord = (
 
 
 @unique
-class _Kind(IntEnum):
+class _CoordinatorRecordKind(IntEnum):
     BEGUN = 85
     PARTICIPANTS_ADDED = 86
     DECIDED = 87
@@ -91,24 +91,26 @@ class _Kind(IntEnum):
 def _write(record: CoordinatorRecord) -> Writer:
     match record:
         case TransactionBegun(info):
-            return write_info(Writer(_Kind.BEGUN), info)
+            return write_info(Writer(_CoordinatorRecordKind.BEGUN), info)
         case ParticipantsAdded(transaction_id, topics):
-            return Writer(_Kind.PARTICIPANTS_ADDED).values(transaction_id, len(topics), *topics)
+            return Writer(_CoordinatorRecordKind.PARTICIPANTS_ADDED).values(
+                transaction_id, len(topics), *topics
+            )
         case UseAdded(transaction_id, use):
-            return Writer(_Kind.USE_ADDED).values(transaction_id, *use)
+            return Writer(_CoordinatorRecordKind.USE_ADDED).values(transaction_id, *use)
         case TransactionDecided(transaction_id, status):
-            return Writer(_Kind.DECIDED).values(transaction_id, status)
+            return Writer(_CoordinatorRecordKind.DECIDED).values(transaction_id, status)
         case TransactionFinished(transaction_id, status):
-            return Writer(_Kind.FINISHED).values(transaction_id, status)
+            return Writer(_CoordinatorRecordKind.FINISHED).values(transaction_id, status)
         case OutcomesStored(transaction_ids, statuses):
             packed = struct.pack(f">{len(transaction_ids)}Q", *transaction_ids)
-            return Writer(_Kind.OUTCOMES_STORED).values(packed, bytes(statuses))
+            return Writer(_CoordinatorRecordKind.OUTCOMES_STORED).values(packed, bytes(statuses))
         case ProducerStored(name, producer, previous, timeout_ms, used_ms, status):
-            out = Writer(_Kind.PRODUCER_STORED)
+            out = Writer(_CoordinatorRecordKind.PRODUCER_STORED)
             return out.values(name, *producer, *previous, timeout_ms, used_ms, status)
 
 
-def _read_outcomes(data: Reader) -> OutcomesStored:
+def _read_outcomes(data: FieldReader) -> OutcomesStored:
     packed = data.blob()
     statuses = tuple(map(Status, data.blob()))
     if len(packed) != 8 * len(statuses):
@@ -116,16 +118,22 @@ def _read_outcomes(data: Reader) -> OutcomesStored:
     return OutcomesStored(struct.unpack(f">{len(statuses)}Q", packed), statuses)
 
 
-_READERS: Final[Mapping[int, Callable[[Reader], CoordinatorRecord]]] = {
-    _Kind.BEGUN: lambda data: TransactionBegun(read_info(data)),
-    _Kind.PARTICIPANTS_ADDED: lambda data: ParticipantsAdded(
+_READERS: Final[Mapping[int, Callable[[FieldReader], CoordinatorRecord]]] = {
+    _CoordinatorRecordKind.BEGUN: lambda data: TransactionBegun(read_info(data)),
+    _CoordinatorRecordKind.PARTICIPANTS_ADDED: lambda data: ParticipantsAdded(
         data.number(), tuple(data.text() for _ in range(data.number()))
     ),
-    _Kind.USE_ADDED: lambda data: UseAdded(data.number(), Use(data.text(), data.text())),
-    _Kind.DECIDED: lambda data: TransactionDecided(data.number(), Status(data.number())),
-    _Kind.FINISHED: lambda data: TransactionFinished(data.number(), Status(data.number())),
-    _Kind.OUTCOMES_STORED: _read_outcomes,
-    _Kind.PRODUCER_STORED: lambda data: ProducerStored(
+    _CoordinatorRecordKind.USE_ADDED: lambda data: UseAdded(
+        data.number(), Use(data.text(), data.text())
+    ),
+    _CoordinatorRecordKind.DECIDED: lambda data: TransactionDecided(
+        data.number(), Status(data.number())
+    ),
+    _CoordinatorRecordKind.FINISHED: lambda data: TransactionFinished(
+        data.number(), Status(data.number())
+    ),
+    _CoordinatorRecordKind.OUTCOMES_STORED: _read_outcomes,
+    _CoordinatorRecordKind.PRODUCER_STORED: lambda data: ProducerStored(
         data.text(),
         read_producer(data),
         read_producer(data),

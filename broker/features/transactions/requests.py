@@ -14,14 +14,14 @@ from broker.features.groups.coordinator import topic_of
 from broker.features.transactions.api import (
     PULSAR_NAMESPACE,
     Action,
-    Step,
     StepResult,
     TransactionalIdDescription,
     TransactionHandle,
+    TransactionStep,
     Use,
 )
 from broker.features.transactions.coordinator import check_timeout
-from broker.features.transactions.feature import Transactions
+from broker.features.transactions.feature import TransactionFeature
 from broker.features.transactions.participant import Participant
 from broker.features.transactions.router import TransactionRouter
 from broker.features.transactions.transactional_ids import TransactionalIds
@@ -93,7 +93,7 @@ class TransactionRequests:
     ) -> tuple[TransactionHandle, bool]:
         name = _coordinator(namespace, _hash(self._context.membership.me().broker_id))
         info = TransactionInfo(role=principal.role, timeout_ms=max(timeout_ms, 0))
-        result = await self._ask(name, Step(Action.BEGIN, info, topics))
+        result = await self._ask(name, TransactionStep(Action.BEGIN, info, topics))
         handle = TransactionHandle(f"{name.tenant}/{name.namespace}", result.transaction_id)
         return handle, result.added
 
@@ -165,9 +165,9 @@ class TransactionRequests:
         except TopicNotFound:
             raise TransactionNotFound(f"{shown(number)} was not begun in this cluster") from None
         info = TransactionInfo(number, role=principal.role)
-        return await self._ask(name, Step(action, info, topics, uses))
+        return await self._ask(name, TransactionStep(action, info, topics, uses))
 
-    async def _ask(self, coordinator: TopicName, step: Step) -> StepResult:
+    async def _ask(self, coordinator: TopicName, step: TransactionStep) -> StepResult:
         clock = self._context.clock
         deadline_s = clock.monotonic_s() + RETRY_FOR_S
         while True:
@@ -203,7 +203,7 @@ class TransactionRequests:
         opened = await self._context.locator.open(name, must_exist=True)
         if (found := opened.subscription_named(subscription, member)) is None:
             raise SubscriptionNotFound(f"{name.full} has no subscription {subscription!r}")
-        participant = opened.features.open(Transactions).open_participant()
+        participant = opened.features.open(TransactionFeature).open_participant()
         await participant.acknowledge(transaction_id, found, individual, cumulative)
 
     # --- Kafka's producers, which need an ACL, or the grant to produce in their whole namespace
@@ -225,7 +225,7 @@ class TransactionRequests:
         """Return the coordinator of an id, for one request that concerns only that id."""
         name = await self._topic_of(principal, namespace, transactional_id, acl_operation)
         topic = await self._leaders.open_hidden(name)
-        return topic.features.open(Transactions).open_transactional_ids()
+        return topic.features.open(TransactionFeature).open_transactional_ids()
 
     async def _topic_of(
         self, principal: Principal, namespace: Resource, name: str, acl_operation: str
@@ -246,7 +246,7 @@ class TransactionRequests:
             with suppress(TopicNotFound):
                 name = await self._leaders.coordinator_topic(_coordinator(namespace, number))
                 if await self._leaders.is_here(name):
-                    feature = (await self._leaders.open(name)).features.open(Transactions)
+                    feature = (await self._leaders.open(name)).features.open(TransactionFeature)
                     found += feature.open_transactional_ids().describe_all()
         visible = []
         for one in found:
@@ -269,7 +269,7 @@ class TransactionRequests:
         """Return the participant that stores a group's pending offsets, at its coordinator."""
         name = await self.group_topic(principal, namespace, group)
         topic = await self._leaders.open_hidden(name)
-        return topic.features.open(Transactions).open_participant()
+        return topic.features.open(TransactionFeature).open_participant()
 
 
 def _hash(name: str) -> int:

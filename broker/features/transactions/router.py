@@ -11,8 +11,8 @@ from broker.api.requests import SYSTEM
 from broker.api.transactions import Status
 from broker.cluster.leaders import Leaders
 from broker.cluster.owner_calls import call_owners
-from broker.features.transactions.api import Action, Step, StepResult
-from broker.features.transactions.feature import Transactions
+from broker.features.transactions.api import Action, StepResult, TransactionStep
+from broker.features.transactions.feature import TransactionFeature
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, OperationTimeout
 from magnetar.topic import TopicName
@@ -27,7 +27,8 @@ MAX_CONCURRENT: Final = 128
 
 Results = dict[str, StepResult | MagnetarError]
 SendStep = Callable[
-    [BrokerRegistration, Step, Sequence[str]], Awaitable[Mapping[str, StepResult | MagnetarError]]
+    [BrokerRegistration, TransactionStep, Sequence[str]],
+    Awaitable[Mapping[str, StepResult | MagnetarError]],
 ]
 """Calls `TransactionRouter.receive` at another broker."""
 
@@ -40,7 +41,7 @@ class TransactionRouter:
         self._send = send
         self._broker_id = broker_id
 
-    async def route(self, step: Step, topics: Sequence[str]) -> Results:
+    async def route(self, step: TransactionStep, topics: Sequence[str]) -> Results:
         """Apply a step at each of the topics, with one request per broker."""
         results = _timeouts(topics)
 
@@ -56,7 +57,7 @@ class TransactionRouter:
                 results.update(await call_owners(self._leaders, [*results], call))
         return results
 
-    async def receive(self, step: Step, topics: Sequence[str]) -> Results:
+    async def receive(self, step: TransactionStep, topics: Sequence[str]) -> Results:
         """Apply a step at topics of this broker."""
         results = _timeouts(topics)
         remaining = iter([*results])
@@ -75,11 +76,11 @@ class TransactionRouter:
                 await (work() if count == 1 else all_done(work() for _ in range(count)))
         return results
 
-    async def _apply(self, step: Step, name: TopicName) -> StepResult:
+    async def _apply(self, step: TransactionStep, name: TopicName) -> StepResult:
         action, info = step.action, step.transaction
         creates = action is Action.BEGIN or (action is Action.JOIN and name.local in GROUP_TOPICS)
         topic = await (self._leaders.open_hidden if creates else self._leaders.open)(name)
-        feature = topic.features.open(Transactions)
+        feature = topic.features.open(TransactionFeature)
         status = Status.COMMITTED if action in (Action.COMMIT, Action.APPLY) else Status.ABORTED
         match action:
             case Action.BEGIN:
@@ -109,7 +110,7 @@ class TransactionRouter:
         return StepResult()
 
 
-def _timeout_s(step: Step) -> float:
+def _timeout_s(step: TransactionStep) -> float:
     has_others = step.action in (Action.ADD, Action.COMMIT, Action.ABORT, Action.FORCE_ABORT)
     return 2 * TIMEOUT_S if has_others else TIMEOUT_S
 

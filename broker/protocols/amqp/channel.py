@@ -7,10 +7,10 @@ from typing import Any
 from broker.api.refusal import Refusal
 from broker.api.requests import CredentialsEnded, LoginOutdated
 from broker.features.queues.queue_session import ACKNOWLEDGE
-from broker.protocols.amqp.client import Client
-from broker.protocols.amqp.consuming import Consuming
+from broker.protocols.amqp.client import AmqpClient
+from broker.protocols.amqp.consuming import ChannelConsumers
 from broker.protocols.amqp.declarations import Declarations
-from broker.protocols.amqp.errors import Code, described
+from broker.protocols.amqp.errors import AmqpCode, described
 from broker.protocols.amqp.methods import Method
 from broker.protocols.amqp.publishing import Publishing
 from magnetar.errors import InvalidArgument, MagnetarError
@@ -20,14 +20,16 @@ from serverlib.runtime.cycles import free_when_unused
 class Channel:
     """One AMQP channel. It passes each method to its declarations, publishing or consuming."""
 
-    def __init__(self, client: Client, number: int) -> None:
+    def __init__(self, client: AmqpClient, number: int) -> None:
         self._client = client
         self._number = number
         self.is_closing = False
         """Whether the broker has closed the channel, and waits for the client's confirmation."""
         self.publishing = publishing = Publishing(client, number, self.fail)
         declarations = Declarations(client, number, publishing)
-        self.consuming = consuming = Consuming(client, number, declarations, publishing, self.fail)
+        self.consuming = consuming = ChannelConsumers(
+            client, number, declarations, publishing, self.fail
+        )
         self._handlers: dict[Method, Callable[..., Awaitable[None]]] = {
             Method.CHANNEL_FLOW: consuming.flow,
             Method.ACCESS_REQUEST: self._access,
@@ -61,7 +63,9 @@ class Channel:
         """Return the work for a method. Raises Refusal if the method is not allowed here."""
         self._check_no_content_is_due(method)
         if (handler := self._handlers.get(method)) is None:
-            raise Refusal(Code.COMMAND_INVALID, f"a client cannot send {method.name} on a channel")
+            raise Refusal(
+                AmqpCode.COMMAND_INVALID, f"a client cannot send {method.name} on a channel"
+            )
         return handler(*values)
 
     def acknowledge(self, tags: list[tuple[int, int]]) -> None:
@@ -71,7 +75,7 @@ class Channel:
 
     def _check_no_content_is_due(self, method: Method) -> None:
         if self.publishing.incoming is not None:
-            raise Refusal(Code.UNEXPECTED_FRAME, f"expected content, not {method.name}")
+            raise Refusal(AmqpCode.UNEXPECTED_FRAME, f"expected content, not {method.name}")
 
     def fail(self, error: MagnetarError, method: Method | None = None) -> None:
         """Close the channel, or the connection if the error calls for that."""

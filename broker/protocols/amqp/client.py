@@ -23,7 +23,7 @@ MIN_FRAME_BYTES: Final = 4_096
 MAX_FRAME_BYTES: Final = 131_072
 
 
-class Client:
+class AmqpClient:
     """The state that a connection's channels share, and the writing end of its socket."""
 
     def __init__(

@@ -12,8 +12,8 @@ from broker.api.refusal import Refusal
 from broker.features.queues.context import future_of
 from broker.protocols.amqp import methods
 from broker.protocols.amqp.channel import Channel
-from broker.protocols.amqp.client import Client
-from broker.protocols.amqp.errors import Code, described
+from broker.protocols.amqp.client import AmqpClient
+from broker.protocols.amqp.errors import AmqpCode, described
 from broker.protocols.amqp.login import shake_hands, update_secret
 from broker.protocols.amqp.methods import (
     FRAME_HEADER,
@@ -51,7 +51,7 @@ class _Disconnected(Exception):
 
 
 def _not_open(channel: int) -> Refusal:
-    return Refusal(Code.CHANNEL_ERROR, f"channel {channel} is not open")
+    return Refusal(AmqpCode.CHANNEL_ERROR, f"channel {channel} is not open")
 
 
 class AmqpConnection(asyncio.Protocol):
@@ -72,7 +72,7 @@ class AmqpConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._received = ReadBuffer(self._transport)
-        self._client = Client(self._context.broker, self._transport, self)
+        self._client = AmqpClient(self._context.broker, self._transport, self)
         self._connections.add(self)
         self._task = asyncio.get_running_loop().create_task(
             self._serve(), name=f"AMQP client {self._client.address}"
@@ -111,7 +111,7 @@ class AmqpConnection(asyncio.Protocol):
 
     def close(self) -> None:
         """Begin the closing handshake, because the broker is stopping."""
-        self.end(Refusal(Code.CONNECTION_FORCED, "the broker is stopping; use another one"))
+        self.end(Refusal(AmqpCode.CONNECTION_FORCED, "the broker is stopping; use another one"))
 
     def abort(self) -> None:
         """Drop the socket without the closing handshake."""
@@ -169,7 +169,9 @@ class AmqpConnection(asyncio.Protocol):
             self._failure = self._failure or error
         except Exception:
             _log.exception("a request of AMQP client %s failed", client.address)
-            self._failure = Refusal(Code.INTERNAL_ERROR, "a request failed; see the broker's log")
+            self._failure = Refusal(
+                AmqpCode.INTERNAL_ERROR, "a request failed; see the broker's log"
+            )
         self._limit = None
         if self._failure is not None and not self._is_lost:
             await self._close_with(self._failure)
@@ -192,7 +194,7 @@ class AmqpConnection(asyncio.Protocol):
             self._method, values = decode_method(found[2])
             if self._method is wanted:
                 return values
-        raise Refusal(Code.COMMAND_INVALID, f"expected {wanted.name}")
+        raise Refusal(AmqpCode.COMMAND_INVALID, f"expected {wanted.name}")
 
     async def _beat(self) -> None:
         client = self._client
@@ -244,11 +246,15 @@ class AmqpConnection(asyncio.Protocol):
         kind, channel, size = FRAME_HEADER.unpack_from(received)
         limit = self._client.max_frame_bytes if self._is_open else MAX_LOGIN_FRAME_BYTES
         if size > limit:
-            raise Refusal(Code.FRAME_ERROR, f"a frame has {size:,} bytes; the limit is {limit:,}")
+            raise Refusal(
+                AmqpCode.FRAME_ERROR, f"a frame has {size:,} bytes; the limit is {limit:,}"
+            )
         while len(received) <= (end := FRAME_HEADER.size + size):
             await self._more(end + 1)
         if received[end] != methods.FRAME_END[0]:
-            raise Refusal(Code.FRAME_ERROR, "invalid frame: no frame-end byte follows its payload")
+            raise Refusal(
+                AmqpCode.FRAME_ERROR, "invalid frame: no frame-end byte follows its payload"
+            )
         payload = bytes(received[FRAME_HEADER.size : end])
         del received[: end + 1]
         return kind, channel, payload
@@ -340,10 +346,10 @@ class AmqpConnection(asyncio.Protocol):
         client, channel = self._client, self._channels.get(number)
         match self._method:
             case Method.CHANNEL_OPEN if channel is not None:
-                raise Refusal(Code.CHANNEL_ERROR, f"channel {number} is already open")
+                raise Refusal(AmqpCode.CHANNEL_ERROR, f"channel {number} is already open")
             case Method.CHANNEL_OPEN if number > client.max_channels:
                 raise Refusal(
-                    Code.NOT_ALLOWED,
+                    AmqpCode.NOT_ALLOWED,
                     f"invalid channel {number}; the limit is {client.max_channels:,} (setting"
                     " amqp.max_channels)",
                 )
@@ -377,4 +383,6 @@ class AmqpConnection(asyncio.Protocol):
                 client.send(0, Method.CONNECTION_CLOSE_OK)
             raise _Disconnected
         elif method not in (Method.CONNECTION_BLOCKED, Method.CONNECTION_UNBLOCKED):
-            raise Refusal(Code.COMMAND_INVALID, f"a client cannot send {method.name} on channel 0")
+            raise Refusal(
+                AmqpCode.COMMAND_INVALID, f"a client cannot send {method.name} on channel 0"
+            )

@@ -19,9 +19,9 @@ from broker.features.queues.requests import queue_resource
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.table import decode_table
 from broker.features.queues.routing.values import REPLY_PREFIX, REPLY_TO, Queue
-from broker.protocols.amqp.client import Client
+from broker.protocols.amqp.client import AmqpClient
 from broker.protocols.amqp.declarations import Declarations
-from broker.protocols.amqp.errors import Code
+from broker.protocols.amqp.errors import AmqpCode
 from broker.protocols.amqp.methods import Method
 from broker.protocols.amqp.pending_outcomes import PendingOutcomes
 from broker.protocols.amqp.publishing import Publishing
@@ -40,11 +40,11 @@ consumers to follow. It asks for that with `global` only if the server calls its
 """
 
 
-class Consumer:
+class AmqpConsumer:
     """One consumer of a channel. It is a queue's `Sink`, and a `RevocableSession`."""
 
     def __init__(
-        self, channel: Consuming, tag: str, receiver: Receiver, prefetch: int, no_ack: bool
+        self, channel: ChannelConsumers, tag: str, receiver: Receiver, prefetch: int, no_ack: bool
     ) -> None:
         self._channel = channel
         self.tag = tag
@@ -99,19 +99,19 @@ class _Sent:
     """What the messages that were sent together have in common."""
 
     receiver: Receiver
-    consumer: Consumer | None
+    consumer: AmqpConsumer | None
     time_s: float
 
 
 _Delivery = tuple[Held, _Sent]
 
 
-class Consuming:
+class ChannelConsumers:
     """Handles a channel's methods for consuming and acknowledging."""
 
     def __init__(
         self,
-        client: Client,
+        client: AmqpClient,
         number: int,
         declarations: Declarations,
         publishing: Publishing,
@@ -122,7 +122,7 @@ class Consuming:
         self.fail = fail
         self._declarations = declarations
         self._publishing = publishing
-        self.consumers: dict[str, Consumer] = {}
+        self.consumers: dict[str, AmqpConsumer] = {}
         self._deliveries: dict[int, _Delivery] = {}
         self._sources: dict[Receiver, int] = {}
         """The number of unsettled deliveries per queue."""
@@ -136,7 +136,7 @@ class Consuming:
         self._clock = client.broker.clock
         self._timeouts: asyncio.Task[None] | None = None
 
-    def offer(self, consumers: Iterable[Consumer] | None = None) -> None:
+    def offer(self, consumers: Iterable[AmqpConsumer] | None = None) -> None:
         """Update the credit of these consumers, or of all, at their queues' owners."""
         for one in self.consumers.values() if consumers is None else consumers:
             one.receiver.offer(one.number)
@@ -144,13 +144,13 @@ class Consuming:
     async def flow(self, is_active: bool) -> None:
         """Handle `channel.flow`. Pausing a channel is refused."""
         if not is_active:
-            raise Refusal(Code.NOT_IMPLEMENTED, "active=false is not supported; use basic.qos")
+            raise Refusal(AmqpCode.NOT_IMPLEMENTED, "active=false is not supported; use basic.qos")
         self.client.send(self.number, Method.CHANNEL_FLOW_OK, True)
 
     async def qos(self, size_bytes: int, count: int, is_global: bool) -> None:
         """Set the prefetch limit of the whole channel, or that of each new consumer."""
         if size_bytes:
-            raise Refusal(Code.NOT_IMPLEMENTED, "prefetch_size is not supported; set it to 0")
+            raise Refusal(AmqpCode.NOT_IMPLEMENTED, "prefetch_size is not supported; set it to 0")
         if is_global:
             self.shared_prefetch = count
         else:
@@ -186,7 +186,7 @@ class Consuming:
         client = self.client
         tag = tag or client.requests.new_queue_name("amq.ctag-")
         if tag in self.consumers:
-            raise Refusal(Code.NOT_ALLOWED, f"attempt to reuse consumer tag {quoted(tag)}")
+            raise Refusal(AmqpCode.NOT_ALLOWED, f"attempt to reuse consumer tag {quoted(tag)}")
         if len(self.consumers) >= client.limits.max_consumers:
             raise InvalidArgument(
                 f"limit of consumers reached ({client.limits.max_consumers:,} per channel; setting"
@@ -197,7 +197,7 @@ class Consuming:
             raise InvalidArgument(f"invalid argument x-priority: {quoted(priority)}")
         if queue == REPLY_TO:
             queue = await self._declare_reply_queue(tag, no_ack)
-        consumer = Consumer(self, tag, await self._receiver(queue), self._prefetch, no_ack)
+        consumer = AmqpConsumer(self, tag, await self._receiver(queue), self._prefetch, no_ack)
         who = client.connection.client_of(client.principal.role)
         attach = Attach(
             name=tag,
@@ -219,7 +219,7 @@ class Consuming:
             async with client.requests.in_time():
                 consumer.number = await consumer.receiver.attach(consumer, attach)
         except ConsumerBusy as error:
-            raise Refusal(Code.ACCESS_REFUSED, str(error)) from None
+            raise Refusal(AmqpCode.ACCESS_REFUSED, str(error)) from None
         if self._is_closed:
             consumer.receiver.drop(consumer.number)
             return
@@ -242,7 +242,7 @@ class Consuming:
         self._reply_tag, self._publishing.reply_queue = tag, name
         return name
 
-    def _remove(self, tag: str) -> Consumer | None:
+    def _remove(self, tag: str) -> AmqpConsumer | None:
         if (consumer := self.consumers.pop(tag, None)) is not None:
             consumer.closed = True
         if tag == self._reply_tag:
@@ -261,7 +261,7 @@ class Consuming:
         if not no_wait:
             self.client.send(self.number, Method.BASIC_CANCEL_OK, tag)
 
-    def cancelled(self, consumer: Consumer, error: MagnetarError) -> None:
+    def cancelled(self, consumer: AmqpConsumer, error: MagnetarError) -> None:
         """Remove a consumer that the broker ended, and notify the client or fail the channel."""
         if consumer.closed or self._remove(consumer.tag) is None:
             return
@@ -306,7 +306,7 @@ class Consuming:
 
     # --- outcomes
 
-    def track(self, held: list[Held], consumer: Consumer | None, *, no_ack: bool) -> int:
+    def track(self, held: list[Held], consumer: AmqpConsumer | None, *, no_ack: bool) -> int:
         """Return the first tag for new deliveries of one queue. `no_ack` acknowledges them now."""
         first_tag = self._last_tag + 1
         count = len(held)
@@ -370,7 +370,9 @@ class Consuming:
     async def recover(self, requeue: bool, *, responds: bool = True) -> None:
         """Requeue all unacknowledged deliveries of the channel."""
         if not requeue:
-            raise Refusal(Code.NOT_IMPLEMENTED, "requeue=false is not supported; set it to true")
+            raise Refusal(
+                AmqpCode.NOT_IMPLEMENTED, "requeue=false is not supported; set it to true"
+            )
         deliveries, self._deliveries = self._deliveries, {}
         self._settle(deliveries.values(), Outcome.REQUEUE)
         if responds:
@@ -402,7 +404,7 @@ class Consuming:
         together: dict[_Sent, list[Held]] = {}
         for one, sent in deliveries:
             together.setdefault(sent, []).append(one)
-        freed: dict[Consumer, None] = {}
+        freed: dict[AmqpConsumer, None] = {}
         for sent, held in together.items():
             receiver = sent.receiver
             receiver.settle(held, kind)

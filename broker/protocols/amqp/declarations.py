@@ -10,7 +10,7 @@ from broker.features.queues.routing.values import (
     Queue,
     QueueCounts,
 )
-from broker.protocols.amqp.client import Client
+from broker.protocols.amqp.client import AmqpClient
 from broker.protocols.amqp.methods import Method
 from broker.protocols.amqp.publishing import Publishing
 from magnetar.errors import ResourceNotFound
@@ -22,7 +22,7 @@ class Declarations:
     A response that counts messages includes those that the channel has published before.
     """
 
-    def __init__(self, client: Client, number: int, publishing: Publishing) -> None:
+    def __init__(self, client: AmqpClient, number: int, publishing: Publishing) -> None:
         self._client = client
         self._requests = client.requests
         self._caller = client.principal, client.namespace

@@ -9,7 +9,7 @@ from broker.features.queues.routing.table import MAX_SHORT_STRING_BYTES
 from magnetar import errors
 
 
-class Code(IntEnum):
+class AmqpCode(IntEnum):
     """A reply code of AMQP."""
 
     NO_ROUTE = 312
@@ -34,28 +34,30 @@ class Code(IntEnum):
         return not 400 <= self < 500
 
 
-_CODES: Final[dict[type, Code]] = {
-    errors.Unauthorized: Code.ACCESS_REFUSED,
-    errors.ResourceNotFound: Code.NOT_FOUND,
-    errors.TopicNotFound: Code.NOT_FOUND,
-    errors.ConsumerBusy: Code.RESOURCE_LOCKED,
-    errors.InvalidFrame: Code.SYNTAX_ERROR,
-    errors.InvalidArgument: Code.PRECONDITION_FAILED,
-    errors.ResourceExists: Code.PRECONDITION_FAILED,
-    errors.ResourceInUse: Code.PRECONDITION_FAILED,
-    errors.NotSupported: Code.PRECONDITION_FAILED,
-    errors.BacklogQuotaExceeded: Code.PRECONDITION_FAILED,
-    errors.TopicTerminated: Code.PRECONDITION_FAILED,
-    errors.AlreadyClosed: Code.CONNECTION_FORCED,
-    errors.ConnectionFailed: Code.CONNECTION_FORCED,
-    NotServing: Code.CONNECTION_FORCED,
-    TooManyConnections: Code.RESOURCE_ERROR,
+_CODES: Final[dict[type, AmqpCode]] = {
+    errors.Unauthorized: AmqpCode.ACCESS_REFUSED,
+    errors.ResourceNotFound: AmqpCode.NOT_FOUND,
+    errors.TopicNotFound: AmqpCode.NOT_FOUND,
+    errors.ConsumerBusy: AmqpCode.RESOURCE_LOCKED,
+    errors.InvalidFrame: AmqpCode.SYNTAX_ERROR,
+    errors.InvalidArgument: AmqpCode.PRECONDITION_FAILED,
+    errors.ResourceExists: AmqpCode.PRECONDITION_FAILED,
+    errors.ResourceInUse: AmqpCode.PRECONDITION_FAILED,
+    errors.NotSupported: AmqpCode.PRECONDITION_FAILED,
+    errors.BacklogQuotaExceeded: AmqpCode.PRECONDITION_FAILED,
+    errors.TopicTerminated: AmqpCode.PRECONDITION_FAILED,
+    errors.AlreadyClosed: AmqpCode.CONNECTION_FORCED,
+    errors.ConnectionFailed: AmqpCode.CONNECTION_FORCED,
+    NotServing: AmqpCode.CONNECTION_FORCED,
+    TooManyConnections: AmqpCode.RESOURCE_ERROR,
 }
 
 
-def described(error: errors.MagnetarError) -> tuple[Code, str]:
+def described(error: errors.MagnetarError) -> tuple[AmqpCode, str]:
     """Return the reply code and the reply text."""
-    if (code := own_code(error, Code)) is None:
-        code = next((_CODES[x] for x in type(error).__mro__ if x in _CODES), Code.INTERNAL_ERROR)
+    if (code := own_code(error, AmqpCode)) is None:
+        code = next(
+            (_CODES[x] for x in type(error).__mro__ if x in _CODES), AmqpCode.INTERNAL_ERROR
+        )
     text = f"{code.name} - {error}".encode(errors="replace")[:MAX_SHORT_STRING_BYTES]
     return code, text.decode(errors="ignore")

@@ -7,8 +7,8 @@ from broker.access.rules import Resource
 from broker.api.refusal import Refusal
 from broker.api.requests import NotPermitted
 from broker.features.queues.routing.table import decode_table, encode_table
-from broker.protocols.amqp.client import MAX_FRAME_BYTES, MIN_FRAME_BYTES, Client
-from broker.protocols.amqp.errors import Code
+from broker.protocols.amqp.client import MAX_FRAME_BYTES, MIN_FRAME_BYTES, AmqpClient
+from broker.protocols.amqp.errors import AmqpCode
 from broker.protocols.amqp.methods import Method
 from broker.protocols.credentials import full_namespace, password_header
 from magnetar import __version__
@@ -30,7 +30,7 @@ CAPABILITIES: Final = (
 
 
 async def shake_hands(
-    client: Client, cluster_id: str, expect: Callable[[Method], Awaitable[list[Any]]]
+    client: AmqpClient, cluster_id: str, expect: Callable[[Method], Awaitable[list[Any]]]
 ) -> None:
     """Log the client in, agree on limits and open its virtual host. `expect` reads one method."""
     properties = {
@@ -60,7 +60,7 @@ async def shake_hands(
     channels, frame_bytes, client.heartbeat_s = await expect(Method.CONNECTION_TUNE_OK)
     if 0 < frame_bytes < MIN_FRAME_BYTES or frame_bytes > MAX_FRAME_BYTES:
         raise Refusal(
-            Code.NOT_ALLOWED,
+            AmqpCode.NOT_ALLOWED,
             f"invalid frame_max {frame_bytes}; use {MIN_FRAME_BYTES} to {MAX_FRAME_BYTES}",
         )
     client.max_channels = min(channels or limits.max_channels, limits.max_channels)
@@ -77,7 +77,7 @@ async def shake_hands(
             await client.broker.access.check(client.principal, "exchanges.list", namespace)
         except NotPermitted as error:
             raise Refusal(
-                Code.NOT_ALLOWED, f"access to vhost {quoted(host)} refused: {error}"
+                AmqpCode.NOT_ALLOWED, f"access to vhost {quoted(host)} refused: {error}"
             ) from None
     try:
         client.max_message_bytes = await client.requests.open_namespace(
@@ -85,7 +85,7 @@ async def shake_hands(
         )
     except InvalidArgument, TopicNotFound:
         refusal = Refusal(
-            Code.NOT_ALLOWED,
+            AmqpCode.NOT_ALLOWED,
             f"vhost {quoted(host)} not found; use / or TENANT/NAMESPACE of an existing namespace",
         )
         client.credentials.refused(refusal, client.namespace.partition("/")[0], client.user)
@@ -94,12 +94,12 @@ async def shake_hands(
     client.send(0, Method.CONNECTION_OPEN_OK, "")
 
 
-async def _log_in(client: Client, header: str) -> None:
+async def _log_in(client: AmqpClient, header: str) -> None:
     await client.credentials.log_in(header, tenant=client.namespace.partition("/")[0])
     client.principal = client.credentials.principal_for(client)
 
 
-async def update_secret(client: Client, secret: bytes) -> None:
+async def update_secret(client: AmqpClient, secret: bytes) -> None:
     """Renew the connection's credentials with a new password or token."""
     header = password_header(client.user, secret.decode(errors="replace"))
     await client.credentials.log_in(header, again=True, tenant=client.namespace.partition("/")[0])

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from broker.api.refusal import Refusal
 from broker.features.queues.routing.message import Message, address
 from broker.features.queues.routing.table import long_string, short_string
-from broker.protocols.amqp.errors import Code
+from broker.protocols.amqp.errors import AmqpCode
 from magnetar.errors import InvalidFrame
 
 PROTOCOL_HEADER: Final = b"AMQP\0\0\x09\x01"
@@ -124,7 +124,7 @@ MAX_CACHED_BYTES: Final = 600
 def decode_method(payload: bytes) -> tuple[Method, list[Any]]:
     """Return a method and its fields. Raises InvalidFrame, or Refusal for an unknown method."""
     if (method := _BY_PREFIX.get(payload[:4])) is None:
-        raise Refusal(Code.NOT_IMPLEMENTED, f"unknown method {payload[:4].hex()}")
+        raise Refusal(AmqpCode.NOT_IMPLEMENTED, f"unknown method {payload[:4].hex()}")
     if method is _PUBLISH and len(payload) <= MAX_CACHED_BYTES:
         return method, [*_cached_fields(method, payload)]
     return method, _fields(method, payload)

@@ -12,10 +12,15 @@ from broker.access.rules import PRODUCE
 from broker.api.refusal import Refusal
 from broker.features.queues.exchanges.appender import QueueFull
 from broker.features.queues.requests import check_size
-from broker.features.queues.routing.message import Message, Properties, Property, parse_properties
+from broker.features.queues.routing.message import (
+    BasicProperty,
+    Message,
+    Properties,
+    parse_properties,
+)
 from broker.features.queues.routing.values import REPLY_TO, Queue
-from broker.protocols.amqp.client import Client
-from broker.protocols.amqp.errors import Code
+from broker.protocols.amqp.client import AmqpClient
+from broker.protocols.amqp.errors import AmqpCode
 from broker.protocols.amqp.methods import (
     BODY,
     HEADER,
@@ -53,7 +58,9 @@ class _Incoming:
 class Publishing:
     """Handles a channel's publishes, from their first frame to their confirms."""
 
-    def __init__(self, client: Client, number: int, fail: Callable[[MagnetarError], None]) -> None:
+    def __init__(
+        self, client: AmqpClient, number: int, fail: Callable[[MagnetarError], None]
+    ) -> None:
         self._client = client
         self._number = number
         self._fail = fail
@@ -100,14 +107,14 @@ class Publishing:
     ) -> None:
         """Handle `basic.publish`. The message follows in content frames."""
         if immediate:
-            raise Refusal(Code.NOT_IMPLEMENTED, "immediate=true")  # clients compare this text
+            raise Refusal(AmqpCode.NOT_IMPLEMENTED, "immediate=true")  # clients compare this text
         self.incoming = _Incoming(exchange, key, mandatory)
 
     async def content(self, kind: int, payload: bytes) -> None:
         """Add a header or body frame. A complete message is published or joins the transaction."""
         incoming = self.incoming
         if incoming is None or kind != (HEADER if incoming.properties is None else BODY):
-            raise Refusal(Code.UNEXPECTED_FRAME, f"unexpected frame of type {kind}")
+            raise Refusal(AmqpCode.UNEXPECTED_FRAME, f"unexpected frame of type {kind}")
         if incoming.properties is None:
             incoming.missing_bytes, encoded = decode_content_header(payload)
             if incoming.missing_bytes > self._client.max_message_bytes:
@@ -119,7 +126,9 @@ class Publishing:
                 incoming.parts.append(payload)
             incoming.missing_bytes -= len(payload)
             if incoming.missing_bytes < 0:
-                raise Refusal(Code.FRAME_ERROR, "the body exceeds the size in its content header")
+                raise Refusal(
+                    AmqpCode.FRAME_ERROR, "the body exceeds the size in its content header"
+                )
         if not incoming.missing_bytes:
             self.incoming, body = None, b"".join(incoming.parts)
             incoming.parts.clear()  # the message may have to wait
@@ -215,18 +224,18 @@ class Publishing:
 
     def _checked(self, properties: Properties) -> Properties:
         client, fields = self._client, properties.fields
-        if (user := fields.get(Property.USER_ID)) is not None:
+        if (user := fields.get(BasicProperty.USER_ID)) is not None:
             known = client.principal.name or client.user
             if user != known.encode():
                 raise InvalidArgument(
                     f"user_id property set to {quoted(user.decode(errors='replace'))} but"
                     f" authenticated user was {quoted(known)}"
                 )
-        if fields.get(Property.REPLY_TO) != _REPLY_TO:
+        if fields.get(BasicProperty.REPLY_TO) != _REPLY_TO:
             return properties
         if not self.reply_queue:
             raise InvalidArgument(f"fast reply consumer does not exist; consume {REPLY_TO} first")
-        return properties.changed({Property.REPLY_TO: self.reply_queue.encode()})
+        return properties.changed({BasicProperty.REPLY_TO: self.reply_queue.encode()})
 
     async def _authorize(self, message: Message) -> None:
         client, now_s = self._client, self._client.broker.clock.monotonic_s()
@@ -270,7 +279,12 @@ class Publishing:
 
     def _return(self, message: Message) -> None:
         if not self._is_closed:
-            fields = Code.NO_ROUTE, Code.NO_ROUTE.name, message.exchange, message.routing_key
+            fields = (
+                AmqpCode.NO_ROUTE,
+                AmqpCode.NO_ROUTE.name,
+                message.exchange,
+                message.routing_key,
+            )
             visible = message.without_bcc()
             self._client.send_message(self._number, visible, Method.BASIC_RETURN, *fields)
 
@@ -359,7 +373,7 @@ class Publishing:
             await self._publish(message, is_mandatory)
         await self.stored()
         if self._failure is not None:
-            raise Refusal(Code.PRECONDITION_FAILED, f"partial tx completion: {self._failure}")
+            raise Refusal(AmqpCode.PRECONDITION_FAILED, f"partial tx completion: {self._failure}")
 
     def roll_back(self) -> None:
         """Drop the transaction's messages."""

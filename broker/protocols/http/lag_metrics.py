@@ -9,7 +9,7 @@ from prometheus_client.core import Metric
 
 from broker.protocols.http.topic_metrics import Labels, subscription_label
 from broker.service.monitoring import lags
-from broker.service.monitoring.lags import Consuming
+from broker.service.monitoring.lags import LagSubject
 from broker.settings import MetricLimits
 from broker.topic.retention.holds import SUBSCRIPTION
 from broker.topic.topic import Topic
@@ -41,7 +41,7 @@ def lag_values(
     now_ms: int,
 ) -> Generator[Metric, None, dict[str, Value]]:
     """Yield pauses, and return the values of `LAG_METRICS`."""
-    found: list[tuple[int, Labels, Consuming]] = []
+    found: list[tuple[int, Labels, LagSubject]] = []
     namespaces: set[str] = set()
     for number, (topic, one) in enumerate(_all(loaded, unloaded) if limits.subscriptions else ()):
         if number % ITEMS_PER_PAUSE == 0:
@@ -66,7 +66,7 @@ def lag_values(
 
 def _all(
     loaded: Iterable[Topic], unloaded: Iterable[tuple[str, UnloadedState]]
-) -> Iterator[tuple[str, Consuming]]:
+) -> Iterator[tuple[str, LagSubject]]:
     for topic in loaded:
         if not topic.closing:  # a list, because the topic may change during a pause
             yield from [(topic.name, one) for one in lags.of_loaded(topic)]
@@ -74,7 +74,7 @@ def _all(
         yield from ((name, one) for one in lags.of_unloaded(state))
 
 
-def _figures(one: Consuming, now_ms: int) -> dict[str, float]:
+def _figures(one: LagSubject, now_ms: int) -> dict[str, float]:
     lag = one.lag()
     return {
         "messages": lag.backlog_messages,

@@ -5,8 +5,8 @@ from contextlib import AbstractAsyncContextManager
 from typing import Final
 
 from broker.api.refusal import Refusal
-from broker.protocols.kafka.client import Client
-from broker.protocols.kafka.errors import ACLS, FAILURES, Code, described
+from broker.protocols.kafka.client import KafkaClient
+from broker.protocols.kafka.errors import ACLS, FAILURES, KafkaCode, described
 from broker.protocols.kafka.messages import acls as wire
 from broker.service.administration import operations as ops
 from broker.service.administration.operations import AdministrationApi
@@ -31,7 +31,7 @@ _CODES: Final = {
 class Acls:
     """Handles DescribeAcls, CreateAcls and DeleteAcls, for administrators of the tenant."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
 
     @property
@@ -44,7 +44,7 @@ class Acls:
         client = self._client
         if not client.broker.access.on:  # tools expect this of a Kafka without an authorizer
             raise Refusal(
-                Code.SECURITY_DISABLED,
+                KafkaCode.SECURITY_DISABLED,
                 "ACLs have no effect without access control; use --access-control enforce",
             )
         entry = AuditEntry(f"{audit} in namespace {self._namespace}") if audit else None

@@ -10,7 +10,7 @@ import struct
 from typing import Any, Final, NamedTuple
 
 from broker.protocols.kafka import produce_codec
-from broker.protocols.kafka.codec import Parts, Reader, decode, encode
+from broker.protocols.kafka.codec import KafkaReader, Parts, decode, encode
 from broker.protocols.kafka.messages import (
     acls,
     cluster,
@@ -208,11 +208,11 @@ def parse_request(frame: bytes) -> tuple[Header, Any]:
     request = None
     if api is PRODUCE and version == produce_codec.VERSION:
         request = produce_codec.decode_request(frame, at)
-    return header, request or decode(api.request, version, is_flexible, Reader(frame, at))
+    return header, request or decode(api.request, version, is_flexible, KafkaReader(frame, at))
 
 
 def _after_tags(frame: bytes, at: int) -> int:
-    reader = Reader(frame, at)
+    reader = KafkaReader(frame, at)
     reader.skip_tags()
     return reader.at
 

@@ -18,7 +18,7 @@ from broker.features.groups.coordinator import Coordinator
 from broker.protocols.credentials import ConnectionCredentials
 from broker.protocols.handler import HandlerContext
 from broker.protocols.kafka.apis import API_VERSIONS, Header
-from broker.protocols.kafka.errors import FAILURES, Code
+from broker.protocols.kafka.errors import FAILURES, KafkaCode
 from broker.protocols.kafka.messages.groups import JoinGroupRequest
 from broker.service.administration import operations as ops
 from broker.service.administration.operations import AdministrationApi
@@ -52,7 +52,7 @@ def is_visible(name: TopicName) -> bool:
     return bool(_NAME.fullmatch(local)) and not is_reserved
 
 
-class Client:
+class KafkaClient:
     """The state that the request handlers of one connection share."""
 
     def __init__(self, context: HandlerContext, connection: Connection, certificate: bytes) -> None:
@@ -137,7 +137,7 @@ class Client:
         """Raise Refusal unless the client may describe all these topics of a group."""
         if await self.refused(names, DESCRIBE):
             raise Refusal(
-                Code.TOPIC_AUTHORIZATION_FAILED,
+                KafkaCode.TOPIC_AUTHORIZATION_FAILED,
                 "the client may not describe a topic of the group; it needs a grant or an ACL",
             )
 

@@ -11,9 +11,9 @@ from broker.api.internal_topics import OFFSETS_TOPIC
 from broker.api.refusal import Refusal
 from broker.api.requests import TopicDescription
 from broker.protocols.kafka import errors
-from broker.protocols.kafka.client import DESCRIBE_TIMEOUT_S, Client, concurrently
+from broker.protocols.kafka.client import DESCRIBE_TIMEOUT_S, KafkaClient, concurrently
 from broker.protocols.kafka.codec import NOT_PROVIDED, EncodedItems
-from broker.protocols.kafka.errors import FAILURES, Code, code_of, described
+from broker.protocols.kafka.errors import FAILURES, KafkaCode, code_of, described
 from broker.protocols.kafka.messages import cluster as wire
 from broker.protocols.kafka.messages.cluster import (
     FindCoordinatorRequest,
@@ -64,7 +64,7 @@ def nodes_of(brokers: Iterable[BrokerRegistration], listener: str) -> dict[str, 
 class Cluster:
     """Handles Metadata, DescribeCluster, DescribeTopicPartitions and FindCoordinator."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
 
     async def metadata(self, request: MetadataRequest) -> MetadataResponse:
@@ -84,7 +84,9 @@ class Cluster:
                 found += [known[one] for one in ids if one in known]
                 name = None if client.header.version >= 12 else ""
                 results += [
-                    TopicMetadata(Code.UNKNOWN_TOPIC_ID, name, x) for x in ids if x not in known
+                    TopicMetadata(KafkaCode.UNKNOWN_TOPIC_ID, name, x)
+                    for x in ids
+                    if x not in known
                 ]
         results += await self._described({one: one.indexes for one in found})
         nodes, controller = self._nodes()
@@ -115,9 +117,9 @@ class Cluster:
         client = self._client
         client.requests.check_serving()
         if (kind := request.endpoint_type) != BROKERS:
-            code = Code.UNSUPPORTED_ENDPOINT_TYPE
+            code = KafkaCode.UNSUPPORTED_ENDPOINT_TYPE
             return wire.DescribeClusterResponse(
-                error=Code.MISMATCHED_ENDPOINT_TYPE if kind == CONTROLLERS else code,
+                error=KafkaCode.MISMATCHED_ENDPOINT_TYPE if kind == CONTROLLERS else code,
                 message=f"unsupported endpoint type {kind}; use {BROKERS}, the type of brokers",
             )
         nodes, controller = self._nodes()
@@ -134,15 +136,17 @@ class Cluster:
         self, request: wire.DescribeTopicPartitionsRequest
     ) -> wire.DescribeTopicPartitionsResponse:
         """Describe one page of the partitions of some or all topics, in the order of the names."""
-        client, cursor = self._client, request.cursor or wire.Cursor()
+        client, cursor = self._client, request.cursor or wire.PartitionCursor()
         client.requests.check_serving()
         names = {one.name for one in request.topics}
         if cursor.index < 0 or (request.cursor and names and cursor.name not in names):
             return wire.DescribeTopicPartitionsResponse(
-                topics=[wire.DescribedTopic(Code.INVALID_REQUEST, x.name) for x in request.topics]
+                topics=[
+                    wire.DescribedTopic(KafkaCode.INVALID_REQUEST, x.name) for x in request.topics
+                ]
             )
         found, results = await self._topics_from(cursor.name, names)
-        refused = Code.TOPIC_AUTHORIZATION_FAILED  # Kafka reports these on the first page
+        refused = KafkaCode.TOPIC_AUTHORIZATION_FAILED  # Kafka reports these on the first page
         failed = dict.fromkeys((x.name or "" for x in results if x.error != refused), None)
         page, following = _page(
             failed | {one.name.local: one for one in found},
@@ -198,7 +202,7 @@ class Cluster:
 
     async def _add_operations(self, topics: Iterable[TopicMetadata]) -> None:
         async for one in in_turns(topics, TOPICS_PER_TURN):
-            if one.name and one.error in (Code.NONE, Code.UNKNOWN_TOPIC_OR_PARTITION):
+            if one.name and one.error in (KafkaCode.NONE, KafkaCode.UNKNOWN_TOPIC_OR_PARTITION):
                 resource = Resource.of(self._client.name_of(one.name))
                 one.operations = await authorized_operations(self._client, resource)
 
@@ -244,7 +248,7 @@ class Cluster:
         try:
             if key_type not in (GROUP_KEY, TRANSACTION_KEY):
                 raise Refusal(
-                    Code.INVALID_REQUEST,
+                    KafkaCode.INVALID_REQUEST,
                     f"unsupported coordinator type {key_type}; use 0 (group) or 1 (transaction)",
                 )
             leader = await requests.find_coordinator(client.principal, client.namespace, key)
@@ -274,8 +278,8 @@ def _described_topic(topic: TopicMetadata) -> wire.DescribedTopic:
 
 
 def _page(
-    topics: Mapping[str, TopicDescription | None], cursor: wire.Cursor, max_partitions: int
-) -> tuple[dict[TopicDescription, range], wire.Cursor | None]:
+    topics: Mapping[str, TopicDescription | None], cursor: wire.PartitionCursor, max_partitions: int
+) -> tuple[dict[TopicDescription, range], wire.PartitionCursor | None]:
     """Return the partitions that follow a cursor, and the cursor of the next page.
 
     A topic that could not be described is None.
@@ -283,13 +287,13 @@ def _page(
     page: dict[TopicDescription, range] = {}
     for name in sorted(topics):
         if not max_partitions:
-            return page, wire.Cursor(name, 0)
+            return page, wire.PartitionCursor(name, 0)
         if (topic := topics[name]) is None:
             continue
         indexes = topic.indexes[cursor.index if name == cursor.name else 0 :]
         page[topic] = indexes[:max_partitions]
         if len(indexes) > max_partitions:
-            return page, wire.Cursor(name, indexes[max_partitions])
+            return page, wire.PartitionCursor(name, indexes[max_partitions])
         max_partitions -= len(indexes)
     return page, None
 
@@ -304,13 +308,13 @@ def _partition(
     """Describe a partition. It has no leader epoch, because a confirmed entry is never removed."""
     if not isinstance(leader, BrokerRegistration) or leader.broker_id not in nodes:
         replicas = replicas_of(node_ids[0], node_ids, factor) if node_ids else []
-        return PartitionMetadata(Code.LEADER_NOT_AVAILABLE, index, replicas=replicas)
+        return PartitionMetadata(KafkaCode.LEADER_NOT_AVAILABLE, index, replicas=replicas)
     replicas = replicas_of(node_id := nodes[leader.broker_id].node_id, node_ids, factor)
-    return PartitionMetadata(Code.NONE, index, node_id, -1, replicas, replicas)
+    return PartitionMetadata(KafkaCode.NONE, index, node_id, -1, replicas, replicas)
 
 
 def _without_error(one: PartitionMetadata) -> wire.DescribedPartition:
     """Convert a partition for DescribeTopicPartitions, in which a missing leader is no error."""
     return wire.DescribedPartition(
-        Code.NONE, one.index, one.leader, one.leader_epoch, one.replicas, one.in_sync_replicas
+        KafkaCode.NONE, one.index, one.leader, one.leader_epoch, one.replicas, one.in_sync_replicas
     )

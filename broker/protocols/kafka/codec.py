@@ -55,7 +55,7 @@ Records = bytes | memoryview | None
 """Bytes that are decoded without a copy."""
 
 
-class Reader:
+class KafkaReader:
     """A position in a frame. Reading beyond its end raises IndexError or `struct.error`."""
 
     __slots__ = ("at", "data", "items_left")
@@ -133,13 +133,15 @@ class EncodedItems[Message](list[Message]):
 
 
 class _Codec(NamedTuple):
-    read: Callable[[Reader], Any]
+    read: Callable[[KafkaReader], Any]
     write: Callable[[Any, Parts], None]
-    read_many: Callable[[Reader, int], list[Any] | None] | None = None
+    read_many: Callable[[KafkaReader, int], list[Any] | None] | None = None
     """Reads this many items at once, or returns None if they must be read one by one."""
 
 
-def decode[Message](kind: type[Message], version: int, flexible: bool, reader: Reader) -> Message:
+def decode[Message](
+    kind: type[Message], version: int, flexible: bool, reader: KafkaReader
+) -> Message:
     """Read a message. Raises InvalidFrame."""
     try:
         message: Message = _codec(kind, version, flexible).read(reader)
@@ -185,7 +187,7 @@ def _marks(kind: Any) -> tuple[object, ...]:
 
 def _length(
     flexible: bool, layout: struct.Struct
-) -> tuple[Callable[[Reader], int], Callable[[int], bytes]]:
+) -> tuple[Callable[[KafkaReader], int], Callable[[int], bytes]]:
     """Return the functions that read and encode a length, which is -1 for null."""
     if flexible:
         return lambda data: data.varint() - 1, lambda length: varint(length + 1)
@@ -195,7 +197,7 @@ def _length(
 def _text(flexible: bool, is_nullable: bool) -> _Codec:
     read_length, length = _length(flexible, _INT16)
 
-    def read(data: Reader) -> str | None:
+    def read(data: KafkaReader) -> str | None:
         if (size := read_length(data)) > MAX_TEXT_BYTES:
             raise InvalidFrame(
                 f"invalid message: a string field has {size:,} bytes; the limit is"
@@ -214,7 +216,7 @@ def _text(flexible: bool, is_nullable: bool) -> _Codec:
 def _bytes(flexible: bool, is_records: bool) -> _Codec:
     read_length, length = _length(flexible, _INT32)
 
-    def read(data: Reader) -> Records:
+    def read(data: KafkaReader) -> Records:
         span = data.skip(max(read_length(data), 0))
         return memoryview(data.data)[span] if is_records else data.data[span]
 
@@ -227,7 +229,7 @@ def _bytes(flexible: bool, is_records: bool) -> _Codec:
 def _array(item: _Codec, flexible: bool, is_nullable: bool) -> _Codec:
     (read_length, length), (read_item, write_item, read_many) = _length(flexible, _INT32), item
 
-    def read(data: Reader) -> Sequence[Any] | None:
+    def read(data: KafkaReader) -> Sequence[Any] | None:
         if (count := read_length(data)) < 0:
             return None if is_nullable else ()
         items = data.items(count)
@@ -259,7 +261,7 @@ def _structure(kind: Any, version: int, flexible: bool) -> _Codec:
     steps = [*_steps(kind, version, flexible)]
     readers, writers = [one.read for one in steps], [one.write for one in steps]
 
-    def read(data: Reader) -> Any:
+    def read(data: KafkaReader) -> Any:
         values: list[Any] = []
         for step in readers:
             values += step(data)
@@ -278,7 +280,7 @@ def _structure(kind: Any, version: int, flexible: bool) -> _Codec:
 
 def _fixed_structures(
     kind: Any, version: int, flexible: bool
-) -> Callable[[Reader, int], list[Any] | None] | None:
+) -> Callable[[KafkaReader, int], list[Any] | None] | None:
     """Return `read_many` for a structure whose fields all have a fixed size, and otherwise None."""
     hints = get_type_hints(kind, include_extras=True)
     present = [field for field in fields(kind) if _is_present(hints[field.name], version)]
@@ -290,7 +292,7 @@ def _fixed_structures(
     defaults = tuple(field.default for field in absent)
     in_order = itemgetter(*map([*present, *absent].index, fields(kind)))
 
-    def read_many(data: Reader, count: int) -> list[Any] | None:
+    def read_many(data: KafkaReader, count: int) -> list[Any] | None:
         span = data.skip(count * layout.size)
         content = data.data[span]
         if flexible and any(content[layout.size - 1 :: layout.size]):  # it has tagged fields

@@ -13,16 +13,16 @@ from broker.features.groups.api import (
 )
 from broker.features.groups.coordinator import MAX_METADATA_BYTES, has_moved
 from broker.features.groups.expiry import subscribed_topics
-from broker.protocols.kafka.client import Client
-from broker.protocols.kafka.errors import FAILURES, GROUPS, PENDING_OFFSETS, Code, code_of
+from broker.protocols.kafka.client import KafkaClient
+from broker.protocols.kafka.errors import FAILURES, GROUPS, PENDING_OFFSETS, KafkaCode, code_of
 from broker.protocols.kafka.messages import commits as wire
 from broker.protocols.kafka.messages.transactions import PartitionsResponse, TxnOffsetCommitRequest
 from tenants.acl_index import DELETE, DESCRIBE, READ
 
 CommitRequest = wire.OffsetCommitRequest | TxnOffsetCommitRequest
-_OF_PARTITION: Final = (Code.TOPIC_AUTHORIZATION_FAILED, Code.UNKNOWN_TOPIC_OR_PARTITION)
+_OF_PARTITION: Final = (KafkaCode.TOPIC_AUTHORIZATION_FAILED, KafkaCode.UNKNOWN_TOPIC_OR_PARTITION)
 """The errors that precede those of the group."""
-_OF_COORDINATOR: Final = (Code.NOT_COORDINATOR, Code.COORDINATOR_NOT_AVAILABLE)
+_OF_COORDINATOR: Final = (KafkaCode.NOT_COORDINATOR, KafkaCode.COORDINATOR_NOT_AVAILABLE)
 GROUP_ERROR_VERSION: Final = 2
 UNSTABLE_OFFSETS_VERSION: Final = 7
 
@@ -30,7 +30,7 @@ UNSTABLE_OFFSETS_VERSION: Final = 7
 class Commits:
     """Handles OffsetCommit, TxnOffsetCommit, OffsetFetch and OffsetDelete."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
 
     async def commit(self, request: wire.OffsetCommitRequest) -> wire.OffsetCommitResponse:
@@ -53,7 +53,9 @@ class Commits:
         client = self._client
         try:
             if not await client.may_write_as(request.transactional_id):
-                raise Refusal(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "the id is not permitted")
+                raise Refusal(
+                    KafkaCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "the id is not permitted"
+                )
             participant = await client.broker.transactions.group_participant(
                 client.principal, client.namespace, request.group
             )
@@ -61,7 +63,10 @@ class Commits:
             await participant.commit_offsets(producer, request.group, _caller(request), commits)
         except FAILURES as error:
             code = code_of(error, PENDING_OFFSETS)
-            _fail(results, Code.ILLEGAL_GENERATION if code is Code.STALE_MEMBER_EPOCH else code)
+            _fail(
+                results,
+                KafkaCode.ILLEGAL_GENERATION if code is KafkaCode.STALE_MEMBER_EPOCH else code,
+            )
         return PartitionsResponse(topics=results)
 
     async def fetch(self, request: wire.OffsetFetchRequest) -> wire.OffsetFetchResponse:
@@ -93,7 +98,7 @@ class Commits:
             default = 0 if topic and has_moved(commits.values(), topic) else NO_OFFSET
             offsets = [await self._offset(topic, x, commits, pending, default) for x in one.indexes]
             if one.name in refused:
-                code = Code.TOPIC_AUTHORIZATION_FAILED
+                code = KafkaCode.TOPIC_AUTHORIZATION_FAILED
                 offsets = [wire.PartitionOffset(index, error=code) for index in one.indexes]
             if wanted is None:
                 offsets = [found for found in offsets if found.offset != NO_OFFSET or found.error]
@@ -102,13 +107,13 @@ class Commits:
         return wire.GroupOffsets(group, results)
 
     def _failed_topics(
-        self, wanted: Sequence[wire.WantedOffsets], code: Code
+        self, wanted: Sequence[wire.WantedOffsets], code: KafkaCode
     ) -> list[wire.TopicOffsets]:
         """Return the partitions to list beside an error of the whole group."""
         version = self._client.header.version
         if version >= UNSTABLE_OFFSETS_VERSION and code in _OF_COORDINATOR:
             # librdkafka retries only for this code. Otherwise it never reads these partitions.
-            code = Code.UNSTABLE_OFFSET_COMMIT
+            code = KafkaCode.UNSTABLE_OFFSET_COMMIT
         elif version >= GROUP_ERROR_VERSION:
             return []
         return [
@@ -135,11 +140,11 @@ class Commits:
             for place, result in enumerate(found.partitions):
                 one = request.topics[at].partitions[place]
                 if found.name in refused:
-                    result.error = Code.TOPIC_AUTHORIZATION_FAILED
+                    result.error = KafkaCode.TOPIC_AUTHORIZATION_FAILED
                 elif topic is None or one.index not in topic.indexes:
-                    result.error = Code.UNKNOWN_TOPIC_OR_PARTITION
+                    result.error = KafkaCode.UNKNOWN_TOPIC_OR_PARTITION
                 elif len((metadata := one.metadata or "").encode()) > MAX_METADATA_BYTES:
-                    result.error = Code.OFFSET_METADATA_TOO_LARGE
+                    result.error = KafkaCode.OFFSET_METADATA_TOO_LARGE
                 else:
                     partition, offset = topic.partition(one.index).local, max(one.offset, NO_OFFSET)
                     created_ms = (await self._client.requests.creation_times(topic, one.index))[0]
@@ -157,7 +162,7 @@ class Commits:
     ) -> wire.PartitionOffset:
         if topic is not None and index in topic.indexes:
             if topic.partition(index).local in pending:
-                return wire.PartitionOffset(index, error=Code.UNSTABLE_OFFSET_COMMIT)
+                return wire.PartitionOffset(index, error=KafkaCode.UNSTABLE_OFFSET_COMMIT)
             commit = commits.get(topic.partition(index).local)
             if (
                 commit is not None
@@ -182,11 +187,11 @@ class Commits:
                 results.append(wire.TopicResult(wanted.name, found))
                 for one in found:
                     if wanted.name in refused:
-                        one.error = Code.TOPIC_AUTHORIZATION_FAILED
+                        one.error = KafkaCode.TOPIC_AUTHORIZATION_FAILED
                     elif topic is None or one.index not in topic.indexes:
-                        one.error = Code.UNKNOWN_TOPIC_OR_PARTITION
+                        one.error = KafkaCode.UNKNOWN_TOPIC_OR_PARTITION
                     elif wanted.name in subscribed:
-                        one.error = Code.GROUP_SUBSCRIBED_TO_TOPIC
+                        one.error = KafkaCode.GROUP_SUBSCRIBED_TO_TOPIC
                     else:
                         partitions.append(topic.partition(one.index).local)
             with self._client.audited(f"delete offsets of consumer group {request.group!r:.300}"):
@@ -207,11 +212,11 @@ def _results(request: CommitRequest) -> list[wire.TopicResult]:
     ]
 
 
-def _fail(results: Sequence[wire.TopicResult], code: Code) -> None:
+def _fail(results: Sequence[wire.TopicResult], code: KafkaCode) -> None:
     for result in (one for topic in results for one in topic.partitions):
-        is_full = code is Code.GROUP_MAX_SIZE_REACHED
+        is_full = code is KafkaCode.GROUP_MAX_SIZE_REACHED
         if result.error not in _OF_PARTITION:
-            result.error = Code.INVALID_COMMIT_OFFSET_SIZE if is_full else code
+            result.error = KafkaCode.INVALID_COMMIT_OFFSET_SIZE if is_full else code
 
 
 def _without_repeats(wanted: Sequence[wire.WantedOffsets]) -> list[wire.WantedOffsets]:

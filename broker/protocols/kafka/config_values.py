@@ -11,7 +11,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from broker.api.refusal import Refusal
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from magnetar.abridge import quoted
 from tenants.policies import INT64_MAX
 
@@ -157,10 +157,10 @@ def parsed(name: str, text: str | None) -> str:
     if (definition := DEFINITIONS.get(name)) is None:
         near = get_close_matches(name[:100], DEFINITIONS, n=1)
         remedy = f"did you mean {near[0]}?" if near else "describe a topic's configs for the names"
-        raise Refusal(Code.INVALID_CONFIG, f"unknown topic config {quoted(name)}; {remedy}")
+        raise Refusal(KafkaCode.INVALID_CONFIG, f"unknown topic config {quoted(name)}; {remedy}")
     if text is None or (value := definition.parse(text.strip())) is None:
         shown = "null" if text is None else quoted(text)
         raise Refusal(
-            Code.INVALID_CONFIG, f"invalid value {shown} of {name}; use {definition.expected}"
+            KafkaCode.INVALID_CONFIG, f"invalid value {shown} of {name}; use {definition.expected}"
         )
     return value

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from broker.api.refusal import Refusal
 from broker.protocols.kafka import tiering
 from broker.protocols.kafka.config_values import DEFINITIONS, Type, parsed
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from tenants.kafka_cleanup import CLEANUP_POLICY as CLEANUP_POLICY
 from tenants.kafka_cleanup import (
     DELETES_COMPACTED,
@@ -148,7 +148,7 @@ def checked(given: Mapping[str, str | None]) -> dict[str, str]:
     max_ms, min_ms = (int(configs.get(name, _DEFAULTS[name])) for name in LAG_POLICIES)
     if max_ms < min_ms:
         raise Refusal(
-            Code.INVALID_CONFIG,
+            KafkaCode.INVALID_CONFIG,
             f"invalid value {max_ms} of max.compaction.lag.ms; it must be at least"
             f" min.compaction.lag.ms, which is {min_ms}",
         )

@@ -10,17 +10,17 @@ from typing import Any, Final, cast
 from broker.protocols.handler import HandlerContext
 from broker.protocols.kafka.acls import Acls
 from broker.protocols.kafka.apis import APIS, SIZE, Header, parse_request, response_frame
-from broker.protocols.kafka.client import Client
+from broker.protocols.kafka.client import KafkaClient
 from broker.protocols.kafka.cluster import Cluster
 from broker.protocols.kafka.commits import Commits
-from broker.protocols.kafka.consumers import Consumers
-from broker.protocols.kafka.errors import FAILURES, Code
+from broker.protocols.kafka.consumers import ConsumerGroupHandler
+from broker.protocols.kafka.errors import FAILURES, KafkaCode
 from broker.protocols.kafka.fetch import Fetches
 from broker.protocols.kafka.groups import Groups
 from broker.protocols.kafka.idle_timer import IdleTimer
 from broker.protocols.kafka.inspection import Inspection
 from broker.protocols.kafka.large_requests import PRODUCE_KEY, LargeRequest
-from broker.protocols.kafka.login import Login
+from broker.protocols.kafka.login import SaslLogin
 from broker.protocols.kafka.maintenance import Maintenance
 from broker.protocols.kafka.messages import (
     acls,
@@ -37,14 +37,14 @@ from broker.protocols.kafka.messages import (
     users,
 )
 from broker.protocols.kafka.messages import transactions as txn
-from broker.protocols.kafka.produce import Pending, Producers
+from broker.protocols.kafka.produce import Pending, ProduceHandler
 from broker.protocols.kafka.produce_turn import ProduceTurn
 from broker.protocols.kafka.quotas import Quotas
 from broker.protocols.kafka.share_fetch import ShareSessions
 from broker.protocols.kafka.share_groups import ShareGroups
 from broker.protocols.kafka.share_offsets import ShareOffsets
 from broker.protocols.kafka.topics import Topics
-from broker.protocols.kafka.transactions import Transactions
+from broker.protocols.kafka.transactions import KafkaTransactions
 from broker.protocols.kafka.users import Users
 from broker.protocols.tcp_port import (
     OpenConnection,
@@ -116,10 +116,10 @@ class KafkaConnection(asyncio.Protocol):
         self._unsent = UnsentBytes(self._context.broker, self._transport)
         self._request = Account(self._context.broker.memory.kafka, tenant="")
         connection = register(self._context.broker, KAFKA, transport, self)
-        self._client = Client(self._context, connection, certificate_of(transport))
+        self._client = KafkaClient(self._context, connection, certificate_of(transport))
         self._client.listener = listener_of(self._context.broker, transport)
-        self._login = Login(self._client)
-        self._producers = Producers(self._client, partial(self._turn.respond_soon, self))
+        self._login = SaslLogin(self._client)
+        self._producers = ProduceHandler(self._client, partial(self._turn.respond_soon, self))
         self._shares = ShareSessions(self._client)
         self._fetches = Fetches(self._client)
         self._handlers = _handlers(self._client, self._login, self._producers, self._fetches)
@@ -292,7 +292,9 @@ class KafkaConnection(asyncio.Protocol):
             self._client.connection.describe_client(client_id=header.client_id)
         self._client.header = header
         if request is None:
-            response: object = cluster.ApiVersionsResponse(Code.UNSUPPORTED_VERSION, _API_RANGES)
+            response: object = cluster.ApiVersionsResponse(
+                KafkaCode.UNSUPPORTED_VERSION, _API_RANGES
+            )
         else:
             if not (self._login.is_in_use or isinstance(request, _BEFORE_LOGIN)):
                 await self._login.check()
@@ -420,18 +422,18 @@ class KafkaConnection(asyncio.Protocol):
 
 
 async def _api_versions(
-    client: Client, request: cluster.ApiVersionsRequest
+    client: KafkaClient, request: cluster.ApiVersionsRequest
 ) -> cluster.ApiVersionsResponse:
     client.connection.describe_client(request.client_name, request.client_version)
     return cluster.ApiVersionsResponse(apis=_API_RANGES)
 
 
 def _handlers(
-    client: Client, login: Login, producers: Producers, fetches: Fetches
+    client: KafkaClient, login: SaslLogin, producers: ProduceHandler, fetches: Fetches
 ) -> dict[type, Handle]:
     brokers, administration = Cluster(client), Topics(client)
-    members, assigned, offsets = Groups(client), Consumers(client), Commits(client)
-    transactions, credentials = Transactions(client), Users(client)
+    members, assigned, offsets = Groups(client), ConsumerGroupHandler(client), Commits(client)
+    transactions, credentials = KafkaTransactions(client), Users(client)
     replicas, inspector, rates = Maintenance(client), Inspection(client), Quotas(client)
     return {
         cluster.ApiVersionsRequest: partial(_api_versions, client),
@@ -486,7 +488,7 @@ def _handlers(
     }
 
 
-def _share_handlers(client: Client, sessions: ShareSessions) -> dict[type, Handle]:
+def _share_handlers(client: KafkaClient, sessions: ShareSessions) -> dict[type, Handle]:
     members, offsets = ShareGroups(client), ShareOffsets(client)
     return {
         shares.ShareGroupHeartbeatRequest: members.heartbeat,

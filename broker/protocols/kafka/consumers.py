@@ -14,8 +14,8 @@ from broker.features.groups.api import (
     SubscribedTopic,
     Wanted,
 )
-from broker.protocols.kafka.client import Client
-from broker.protocols.kafka.errors import FAILURES, GROUPS, Code, described
+from broker.protocols.kafka.client import KafkaClient
+from broker.protocols.kafka.errors import FAILURES, GROUPS, KafkaCode, described
 from broker.protocols.kafka.groups import find_topics, group_operations
 from broker.protocols.kafka.messages import consumers as wire
 from magnetar.errors import InvalidArgument
@@ -27,10 +27,10 @@ PATTERN_INTERVAL_S: Final = 10.0
 """How often the topics that match a pattern are listed again."""
 
 
-class Consumers:
+class ConsumerGroupHandler:
     """Handles ConsumerGroupHeartbeat and ConsumerGroupDescribe."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
         self._matched: tuple[str, float, list[str]] = "", 0.0, []
 
@@ -64,7 +64,9 @@ class Consumers:
         client, owned = self._client, request.owned
         has_topics = request.topics is not None or request.pattern is not None
         if request.epoch == JOINING and (request.rebalance_timeout_ms < 0 or not has_topics):
-            raise Refusal(Code.INVALID_REQUEST, "a new member needs topics and a rebalance timeout")
+            raise Refusal(
+                KafkaCode.INVALID_REQUEST, "a new member needs topics and a rebalance timeout"
+            )
         wanted = Wanted(
             before.topics if request.topics is None else tuple(sorted({*request.topics})),
             before.pattern if request.pattern is None else request.pattern,
@@ -99,7 +101,7 @@ class Consumers:
                     client.principal, client.namespace, wanted.pattern
                 )
             except InvalidArgument as error:
-                raise Refusal(Code.INVALID_REGULAR_EXPRESSION, str(error)) from None
+                raise Refusal(KafkaCode.INVALID_REGULAR_EXPRESSION, str(error)) from None
             self._matched = wanted.pattern, now_s, (names := [one.local for one in found])
         await client.check_group_topics(wanted.topics)
         refused = await client.refused(names, DESCRIBE)
@@ -116,7 +118,7 @@ class Consumers:
                 coordinator = await self._client.coordinator(group, DESCRIBE)
                 if not isinstance(found := coordinator.describe(group), AssignedDescription):
                     raise Refusal(
-                        Code.GROUP_ID_NOT_FOUND,
+                        KafkaCode.GROUP_ID_NOT_FOUND,
                         "the group is empty or uses the classic protocol; use DescribeGroups",
                     )
                 topics = (x.name for one, _ in found.members for x in one.topics.values())

@@ -15,7 +15,7 @@ from magnetar import errors
 from tenants.errors import PolicyError
 
 
-class Code(IntEnum):
+class KafkaCode(IntEnum):
     """An error code of Kafka's protocol."""
 
     UNKNOWN_SERVER_ERROR = -1
@@ -100,144 +100,144 @@ class Code(IntEnum):
 FAILURES: Final = (errors.MagnetarError, TimeoutError)
 """The errors that `code_of` takes."""
 
-Codes = Mapping[type, Code]
+Codes = Mapping[type, KafkaCode]
 
 _TOPIC: Final[Codes] = {
-    NotPermitted: Code.TOPIC_AUTHORIZATION_FAILED,
-    errors.InvalidTopicName: Code.INVALID_TOPIC,
-    errors.TopicNotFound: Code.UNKNOWN_TOPIC_OR_PARTITION,
-    errors.ResourceNotFound: Code.UNKNOWN_TOPIC_OR_PARTITION,
+    NotPermitted: KafkaCode.TOPIC_AUTHORIZATION_FAILED,
+    errors.InvalidTopicName: KafkaCode.INVALID_TOPIC,
+    errors.TopicNotFound: KafkaCode.UNKNOWN_TOPIC_OR_PARTITION,
+    errors.ResourceNotFound: KafkaCode.UNKNOWN_TOPIC_OR_PARTITION,
 }
 # An error of any other type leaves the outcome unknown, so the code for `Exception` is retriable.
 METADATA: Final[Codes] = {
     **_TOPIC,
-    errors.InvalidArgument: Code.POLICY_VIOLATION,
-    Exception: Code.LEADER_NOT_AVAILABLE,
+    errors.InvalidArgument: KafkaCode.POLICY_VIOLATION,
+    Exception: KafkaCode.LEADER_NOT_AVAILABLE,
 }
 READING: Final[Codes] = {
     **_TOPIC,
-    OffsetOutOfRange: Code.OFFSET_OUT_OF_RANGE,
-    errors.InvalidFrame: Code.CORRUPT_MESSAGE,
-    errors.LedgerError: Code.KAFKA_STORAGE_ERROR,
-    Exception: Code.NOT_LEADER_OR_FOLLOWER,
+    OffsetOutOfRange: KafkaCode.OFFSET_OUT_OF_RANGE,
+    errors.InvalidFrame: KafkaCode.CORRUPT_MESSAGE,
+    errors.LedgerError: KafkaCode.KAFKA_STORAGE_ERROR,
+    Exception: KafkaCode.NOT_LEADER_OR_FOLLOWER,
 }
 WRITING: Final[Codes] = {
     **_TOPIC,
-    ChecksumMismatch: Code.CORRUPT_MESSAGE,
-    OutOfOrder: Code.OUT_OF_ORDER_SEQUENCE_NUMBER,
-    StaleEpoch: Code.INVALID_PRODUCER_EPOCH,
-    errors.TransactionAborted: Code.INVALID_PRODUCER_EPOCH,
-    errors.InvalidFrame: Code.INVALID_RECORD,
-    errors.MessageTooLarge: Code.MESSAGE_TOO_LARGE,
-    errors.BacklogQuotaExceeded: Code.POLICY_VIOLATION,
-    errors.InvalidArgument: Code.POLICY_VIOLATION,
-    errors.NotSupported: Code.POLICY_VIOLATION,
-    errors.ProducerBusy: Code.POLICY_VIOLATION,
-    errors.TopicTerminated: Code.POLICY_VIOLATION,
-    Exception: Code.NOT_LEADER_OR_FOLLOWER,
+    ChecksumMismatch: KafkaCode.CORRUPT_MESSAGE,
+    OutOfOrder: KafkaCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
+    StaleEpoch: KafkaCode.INVALID_PRODUCER_EPOCH,
+    errors.TransactionAborted: KafkaCode.INVALID_PRODUCER_EPOCH,
+    errors.InvalidFrame: KafkaCode.INVALID_RECORD,
+    errors.MessageTooLarge: KafkaCode.MESSAGE_TOO_LARGE,
+    errors.BacklogQuotaExceeded: KafkaCode.POLICY_VIOLATION,
+    errors.InvalidArgument: KafkaCode.POLICY_VIOLATION,
+    errors.NotSupported: KafkaCode.POLICY_VIOLATION,
+    errors.ProducerBusy: KafkaCode.POLICY_VIOLATION,
+    errors.TopicTerminated: KafkaCode.POLICY_VIOLATION,
+    Exception: KafkaCode.NOT_LEADER_OR_FOLLOWER,
 }
 ADMINISTRATION: Final[Codes] = {
     **_TOPIC,
-    PolicyError: Code.INVALID_CONFIG,
-    errors.InvalidArgument: Code.POLICY_VIOLATION,
-    errors.NotSupported: Code.POLICY_VIOLATION,
-    errors.ResourceExists: Code.TOPIC_ALREADY_EXISTS,
-    errors.ResourceInUse: Code.POLICY_VIOLATION,
-    Exception: Code.REQUEST_TIMED_OUT,
+    PolicyError: KafkaCode.INVALID_CONFIG,
+    errors.InvalidArgument: KafkaCode.POLICY_VIOLATION,
+    errors.NotSupported: KafkaCode.POLICY_VIOLATION,
+    errors.ResourceExists: KafkaCode.TOPIC_ALREADY_EXISTS,
+    errors.ResourceInUse: KafkaCode.POLICY_VIOLATION,
+    Exception: KafkaCode.REQUEST_TIMED_OUT,
 }
 ACLS: Final[Codes] = {
-    NotPermitted: Code.CLUSTER_AUTHORIZATION_FAILED,
-    errors.InvalidArgument: Code.INVALID_REQUEST,
-    errors.ResourceNotFound: Code.INVALID_REQUEST,
-    errors.NotSupported: Code.POLICY_VIOLATION,
-    Exception: Code.REQUEST_TIMED_OUT,
+    NotPermitted: KafkaCode.CLUSTER_AUTHORIZATION_FAILED,
+    errors.InvalidArgument: KafkaCode.INVALID_REQUEST,
+    errors.ResourceNotFound: KafkaCode.INVALID_REQUEST,
+    errors.NotSupported: KafkaCode.POLICY_VIOLATION,
+    Exception: KafkaCode.REQUEST_TIMED_OUT,
 }
 FINDING: Final[Codes] = {
-    NotPermitted: Code.GROUP_AUTHORIZATION_FAILED,
-    Exception: Code.COORDINATOR_NOT_AVAILABLE,
+    NotPermitted: KafkaCode.GROUP_AUTHORIZATION_FAILED,
+    Exception: KafkaCode.COORDINATOR_NOT_AVAILABLE,
 }
 GROUPS: Final[Codes] = {
     **FINDING,
-    errors.NotOwner: Code.NOT_COORDINATOR,
-    errors.ConnectionFailed: Code.NOT_COORDINATOR,
+    errors.NotOwner: KafkaCode.NOT_COORDINATOR,
+    errors.ConnectionFailed: KafkaCode.NOT_COORDINATOR,
 }
 PENDING_OFFSETS: Final[Codes] = {
     **GROUPS,
-    errors.InvalidArgument: Code.INVALID_COMMIT_OFFSET_SIZE,
-    errors.TransactionAborted: Code.INVALID_PRODUCER_EPOCH,
+    errors.InvalidArgument: KafkaCode.INVALID_COMMIT_OFFSET_SIZE,
+    errors.TransactionAborted: KafkaCode.INVALID_PRODUCER_EPOCH,
 }
 SHARE_GROUPS: Final[Codes] = {
     **GROUPS,
-    errors.NotSupported: Code.UNSUPPORTED_VERSION,
-    errors.InvalidArgument: Code.GROUP_MAX_SIZE_REACHED,
-    errors.ResourceInUse: Code.NON_EMPTY_GROUP,
+    errors.NotSupported: KafkaCode.UNSUPPORTED_VERSION,
+    errors.InvalidArgument: KafkaCode.GROUP_MAX_SIZE_REACHED,
+    errors.ResourceInUse: KafkaCode.NON_EMPTY_GROUP,
 }
 SHARE_SESSIONS: Final[Codes] = {
-    NotPermitted: Code.GROUP_AUTHORIZATION_FAILED,
-    errors.NotSupported: Code.UNSUPPORTED_VERSION,
-    Exception: Code.NOT_LEADER_OR_FOLLOWER,
+    NotPermitted: KafkaCode.GROUP_AUTHORIZATION_FAILED,
+    errors.NotSupported: KafkaCode.UNSUPPORTED_VERSION,
+    Exception: KafkaCode.NOT_LEADER_OR_FOLLOWER,
 }
 SHARE_RECORDS: Final[Codes] = {
     **READING,
-    NotLocked: Code.INVALID_RECORD_STATE,
-    errors.ConsumerBusy: Code.UNKNOWN_SERVER_ERROR,  # clients log it, and try again
-    errors.InvalidArgument: Code.UNKNOWN_SERVER_ERROR,
+    NotLocked: KafkaCode.INVALID_RECORD_STATE,
+    errors.ConsumerBusy: KafkaCode.UNKNOWN_SERVER_ERROR,  # clients log it, and try again
+    errors.InvalidArgument: KafkaCode.UNKNOWN_SERVER_ERROR,
 }
-GROUP_CONFIGS: Final[Codes] = {**ADMINISTRATION, NotPermitted: Code.GROUP_AUTHORIZATION_FAILED}
+GROUP_CONFIGS: Final[Codes] = {**ADMINISTRATION, NotPermitted: KafkaCode.GROUP_AUTHORIZATION_FAILED}
 FINDING_TRANSACTIONS: Final[Codes] = {
-    NotPermitted: Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-    errors.InvalidArgument: Code.INVALID_REQUEST,
-    Exception: Code.COORDINATOR_NOT_AVAILABLE,
+    NotPermitted: KafkaCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+    errors.InvalidArgument: KafkaCode.INVALID_REQUEST,
+    Exception: KafkaCode.COORDINATOR_NOT_AVAILABLE,
 }
 TRANSACTIONS: Final[Codes] = {
     **FINDING_TRANSACTIONS,
-    errors.NotOwner: Code.NOT_COORDINATOR,
-    errors.InvalidArgument: Code.INVALID_TXN_STATE,
-    errors.ProducerFenced: Code.PRODUCER_FENCED,
-    errors.TransactionAborted: Code.PRODUCER_FENCED,
-    StillEnding: Code.CONCURRENT_TRANSACTIONS,
-    UnknownProducer: Code.INVALID_PRODUCER_ID_MAPPING,
+    errors.NotOwner: KafkaCode.NOT_COORDINATOR,
+    errors.InvalidArgument: KafkaCode.INVALID_TXN_STATE,
+    errors.ProducerFenced: KafkaCode.PRODUCER_FENCED,
+    errors.TransactionAborted: KafkaCode.PRODUCER_FENCED,
+    StillEnding: KafkaCode.CONCURRENT_TRANSACTIONS,
+    UnknownProducer: KafkaCode.INVALID_PRODUCER_ID_MAPPING,
 }
 USERS: Final[Codes] = {
-    NotPermitted: Code.CLUSTER_AUTHORIZATION_FAILED,
-    errors.InvalidArgument: Code.UNACCEPTABLE_CREDENTIAL,
-    errors.NotSupported: Code.UNSUPPORTED_VERSION,
-    errors.ResourceNotFound: Code.RESOURCE_NOT_FOUND,
-    Exception: Code.REQUEST_TIMED_OUT,
+    NotPermitted: KafkaCode.CLUSTER_AUTHORIZATION_FAILED,
+    errors.InvalidArgument: KafkaCode.UNACCEPTABLE_CREDENTIAL,
+    errors.NotSupported: KafkaCode.UNSUPPORTED_VERSION,
+    errors.ResourceNotFound: KafkaCode.RESOURCE_NOT_FOUND,
+    Exception: KafkaCode.REQUEST_TIMED_OUT,
 }
 _PROBLEMS: Final = {
-    Problem.INVALID_NAME: Code.INVALID_GROUP_ID,
-    Problem.NOT_FOUND: Code.GROUP_ID_NOT_FOUND,
-    Problem.NOT_EMPTY: Code.NON_EMPTY_GROUP,
-    Problem.TOO_LARGE: Code.GROUP_MAX_SIZE_REACHED,
-    Problem.INVALID_SESSION_TIMEOUT: Code.INVALID_SESSION_TIMEOUT,
-    Problem.INCONSISTENT_PROTOCOL: Code.INCONSISTENT_GROUP_PROTOCOL,
-    Problem.MEMBER_ID_REQUIRED: Code.MEMBER_ID_REQUIRED,
-    Problem.UNKNOWN_MEMBER: Code.UNKNOWN_MEMBER_ID,
-    Problem.FENCED_INSTANCE: Code.FENCED_INSTANCE_ID,
-    Problem.ILLEGAL_GENERATION: Code.ILLEGAL_GENERATION,
-    Problem.REBALANCING: Code.REBALANCE_IN_PROGRESS,
-    Problem.OTHER_KIND: Code.GROUP_ID_NOT_FOUND,
-    Problem.SHARED: Code.GROUP_ID_NOT_FOUND,
-    Problem.NOT_SHARED: Code.GROUP_ID_NOT_FOUND,
-    Problem.FENCED_EPOCH: Code.FENCED_MEMBER_EPOCH,
-    Problem.STALE_EPOCH: Code.STALE_MEMBER_EPOCH,
-    Problem.UNRELEASED_INSTANCE: Code.UNRELEASED_INSTANCE_ID,
-    Problem.UNSUPPORTED_ASSIGNOR: Code.UNSUPPORTED_ASSIGNOR,
+    Problem.INVALID_NAME: KafkaCode.INVALID_GROUP_ID,
+    Problem.NOT_FOUND: KafkaCode.GROUP_ID_NOT_FOUND,
+    Problem.NOT_EMPTY: KafkaCode.NON_EMPTY_GROUP,
+    Problem.TOO_LARGE: KafkaCode.GROUP_MAX_SIZE_REACHED,
+    Problem.INVALID_SESSION_TIMEOUT: KafkaCode.INVALID_SESSION_TIMEOUT,
+    Problem.INCONSISTENT_PROTOCOL: KafkaCode.INCONSISTENT_GROUP_PROTOCOL,
+    Problem.MEMBER_ID_REQUIRED: KafkaCode.MEMBER_ID_REQUIRED,
+    Problem.UNKNOWN_MEMBER: KafkaCode.UNKNOWN_MEMBER_ID,
+    Problem.FENCED_INSTANCE: KafkaCode.FENCED_INSTANCE_ID,
+    Problem.ILLEGAL_GENERATION: KafkaCode.ILLEGAL_GENERATION,
+    Problem.REBALANCING: KafkaCode.REBALANCE_IN_PROGRESS,
+    Problem.OTHER_KIND: KafkaCode.GROUP_ID_NOT_FOUND,
+    Problem.SHARED: KafkaCode.GROUP_ID_NOT_FOUND,
+    Problem.NOT_SHARED: KafkaCode.GROUP_ID_NOT_FOUND,
+    Problem.FENCED_EPOCH: KafkaCode.FENCED_MEMBER_EPOCH,
+    Problem.STALE_EPOCH: KafkaCode.STALE_MEMBER_EPOCH,
+    Problem.UNRELEASED_INSTANCE: KafkaCode.UNRELEASED_INSTANCE_ID,
+    Problem.UNSUPPORTED_ASSIGNOR: KafkaCode.UNSUPPORTED_ASSIGNOR,
 }
 
 
-def code_of(error: Exception, codes: Codes) -> Code:
+def code_of(error: Exception, codes: Codes) -> KafkaCode:
     """Return an error's code. If the credentials have ended, raise it, to close the connection."""
     if isinstance(error, errors.Unauthorized) and not isinstance(error, NotPermitted):
         raise error
-    if (code := own_code(error, Code)) is not None:
+    if (code := own_code(error, KafkaCode)) is not None:
         return code
     if isinstance(error, GroupError):
         return _PROBLEMS[error.problem]
     return next(codes[kind] for kind in type(error).__mro__ if kind in codes)
 
 
-def described(error: Exception, codes: Codes) -> tuple[Code, str]:
+def described(error: Exception, codes: Codes) -> tuple[KafkaCode, str]:
     """Return the code and the message for a response. It raises what `code_of` raises."""
     return code_of(error, codes), shortened(str(error)) or "the request timed out; try again"

@@ -12,9 +12,9 @@ from broker.access.rules import CONSUME, Resource
 from broker.api.refusal import Refusal
 from broker.features.groups.api import client_of
 from broker.protocols.kafka import configs
-from broker.protocols.kafka.client import Client, concurrently
+from broker.protocols.kafka.client import KafkaClient, concurrently
 from broker.protocols.kafka.codec import EncodedItems
-from broker.protocols.kafka.errors import FAILURES, READING, Code, code_of
+from broker.protocols.kafka.errors import FAILURES, READING, KafkaCode, code_of
 from broker.protocols.kafka.messages.records import (
     DeleteRecordsRequest,
     DeleteRecordsResponse,
@@ -191,12 +191,12 @@ class Fetch:
                 continue
             read.result.records = b"".join(read.parts)
             if timeout.expired() and read.result.high_watermark < 0 and not read.result.error:
-                read.result.error = Code.KAFKA_STORAGE_ERROR
+                read.result.error = KafkaCode.KAFKA_STORAGE_ERROR
             if (
-                read.result.error == Code.KAFKA_STORAGE_ERROR
+                read.result.error == KafkaCode.KAFKA_STORAGE_ERROR
                 and self._version < STORAGE_ERROR_VERSION
             ):
-                read.result.error = Code.NOT_LEADER_OR_FOLLOWER
+                read.result.error = KafkaCode.NOT_LEADER_OR_FOLLOWER
 
     @property
     def _is_complete(self) -> bool:
@@ -287,7 +287,7 @@ class Fetch:
 class Fetches:
     """Handles Fetch, ListOffsets and DeleteRecords, and caches the connection's fetchers."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
         self._fetchers = WeakValueDictionary[Key, Fetcher]()
         self._idle_reads: dict[str, dict[int, Read]] = {}
@@ -360,7 +360,7 @@ class Fetches:
     async def fetch(self, request: FetchRequest) -> FetchResponse:
         """Respond with session id 0, which makes the client name all partitions each time."""
         if request.session_id and request.session_epoch not in FULL_FETCH_EPOCHS:
-            return FetchResponse(error=Code.FETCH_SESSION_ID_NOT_FOUND)
+            return FetchResponse(error=KafkaCode.FETCH_SESSION_ID_NOT_FOUND)
         client = self._client
         ready = Ready()
         plan = await self._plan(request, ready)
@@ -533,7 +533,7 @@ class Fetches:
             policies = await client.broker.resolver.resolve(name)
             if configs.all_configs(policies)[configs.CLEANUP_POLICY] == "compact":
                 raise Refusal(
-                    Code.POLICY_VIOLATION,
+                    KafkaCode.POLICY_VIOLATION,
                     f"cannot delete records of {name.full}; add delete to its cleanup.policy",
                 )
             partition = (await client.describe_authorized(name)).partition(index)
@@ -567,7 +567,7 @@ async def _listed(
 ) -> ListedPartition:
     is_unknown = time_ms < 0 and version < _FIRST_VERSIONS.get(time_ms, math.inf)
     if is_unknown and not isinstance(fetcher, Unauthorized):
-        raise Refusal(Code.UNSUPPORTED_VERSION, f"unsupported special timestamp {time_ms}")
+        raise Refusal(KafkaCode.UNSUPPORTED_VERSION, f"unsupported special timestamp {time_ms}")
     if isinstance(fetcher, Exception):
         raise fetcher
     if time_ms == LATEST:

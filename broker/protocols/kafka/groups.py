@@ -17,8 +17,8 @@ from broker.features.groups.api import (
     Topics,
 )
 from broker.features.groups.views import CLASSIC
-from broker.protocols.kafka.client import Client
-from broker.protocols.kafka.errors import FAILURES, FINDING, GROUPS, Code, code_of
+from broker.protocols.kafka.client import KafkaClient
+from broker.protocols.kafka.errors import FAILURES, FINDING, GROUPS, KafkaCode, code_of
 from broker.protocols.kafka.messages import groups as wire
 from broker.protocols.kafka.rights import authorized_operations
 from broker.protocols.kafka.share_groups import ShareGroups
@@ -29,7 +29,7 @@ ID_FIRST_VERSION: Final = 4
 SKIP_ASSIGNMENT_VERSION: Final = 9
 
 
-async def find_topics(client: Client, names: Collection[str]) -> Topics:
+async def find_topics(client: KafkaClient, names: Collection[str]) -> Topics:
     """Return those of the topics that exist, whether or not the client may describe them."""
     found = {}
     for name in sorted(names):
@@ -39,7 +39,7 @@ async def find_topics(client: Client, names: Collection[str]) -> Topics:
     return found
 
 
-async def group_operations(client: Client, group: str) -> int:
+async def group_operations(client: KafkaClient, group: str) -> int:
     """Return the bit set of what the client may do with a group."""
     return await authorized_operations(client, client.namespace.with_group(group))
 
@@ -47,7 +47,7 @@ async def group_operations(client: Client, group: str) -> int:
 class Groups:
     """Handles the requests of the classic group protocol, and lists and deletes groups."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
 
     async def join(self, request: wire.JoinGroupRequest) -> wire.JoinGroupResponse:
@@ -109,7 +109,7 @@ class Groups:
             return wire.SyncGroupResponse(error=code_of(error, GROUPS))
         named = zip((request.protocol_type, request.protocol), synced, strict=False)
         if any(given not in (None, own) for given, own in named):
-            return wire.SyncGroupResponse(error=Code.INCONSISTENT_GROUP_PROTOCOL)
+            return wire.SyncGroupResponse(error=KafkaCode.INCONSISTENT_GROUP_PROTOCOL)
         return wire.SyncGroupResponse(0, 0, *synced)
 
     async def heartbeat(self, request: wire.HeartbeatRequest) -> wire.HeartbeatResponse:

@@ -8,7 +8,7 @@ from crc32c import crc32c
 from broker.api.refusal import Refusal
 from broker.api.requests import ChecksumMismatch
 from broker.protocols.kafka.configs import ProduceRules
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from magnetar.entry import EntryHeader, WireProtocol, kafka
 from magnetar.entry.compression import ExpandsTooFar
 from magnetar.entry.encode import wrap_foreign
@@ -48,7 +48,7 @@ def check_header(batch: bytes | memoryview) -> kafka.BatchHeader:
     """Return the header of a partition's only batch. Raises InvalidFrame or Refusal."""
     if len(batch) > kafka.MAGIC_AT and batch[kafka.MAGIC_AT] < kafka.MAGIC:
         raise Refusal(
-            Code.UNSUPPORTED_FOR_MESSAGE_FORMAT,
+            KafkaCode.UNSUPPORTED_FOR_MESSAGE_FORMAT,
             "the old message formats are not supported; use a client for Kafka 0.11 or later",
         )
     header = kafka.header_of(batch)
@@ -121,7 +121,7 @@ def _check_time(time_ms: int, rules: ProduceRules, now_ms: int) -> None:
     side, limit_ms = ("before", rules.max_before_ms) if is_early else ("after", rules.max_after_ms)
     if time_ms != NO_TIMESTAMP and limit_ms is not None and abs(time_ms - now_ms) > limit_ms:
         raise Refusal(
-            Code.INVALID_TIMESTAMP,
+            KafkaCode.INVALID_TIMESTAMP,
             f"the timestamp {time_ms} is {abs(time_ms - now_ms):,} ms {side} the broker's time;"
             f" this topic accepts {limit_ms:,} (config message.timestamp.{side}.max.ms)",
         )

@@ -3,9 +3,9 @@
 from itertools import groupby
 from typing import Final
 
-from broker.protocols.kafka.client import DESCRIBE_TIMEOUT_S, Client, concurrently
+from broker.protocols.kafka.client import DESCRIBE_TIMEOUT_S, KafkaClient, concurrently
 from broker.protocols.kafka.cluster import nodes_of
-from broker.protocols.kafka.errors import ACLS, FAILURES, READING, Code, code_of, described
+from broker.protocols.kafka.errors import ACLS, FAILURES, READING, KafkaCode, code_of, described
 from broker.protocols.kafka.messages import inspection as wire
 from broker.protocols.kafka.produce import NAME_PREFIX
 from broker.protocols.kafka.rights import topics_of_cluster
@@ -19,7 +19,7 @@ TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = _KINDS = (2, 4, 8, 16, 32)
 class Inspection:
     """Handles DescribeProducers, DescribeLogDirs and ListConfigResources."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
 
     async def describe_producers(
@@ -87,7 +87,7 @@ class Inspection:
             wire.TopicSizes(name, [size for _, size in own])
             for name, own in groupby(rows, lambda row: row[0])
         ]
-        code = Code.KAFKA_STORAGE_ERROR if is_incomplete else Code.NONE
+        code = KafkaCode.KAFKA_STORAGE_ERROR if is_incomplete else KafkaCode.NONE
         return wire.DescribeLogDirsResponse(directories=[wire.LogDir(code, LOG_DIR, listed)])
 
     async def list_config_resources(
@@ -102,7 +102,7 @@ class Inspection:
         except FAILURES as error:
             return wire.ListConfigResourcesResponse(error=code_of(error, ACLS))
         if not kinds <= {*_KINDS}:
-            return wire.ListConfigResourcesResponse(error=Code.UNSUPPORTED_VERSION)
+            return wire.ListConfigResourcesResponse(error=KafkaCode.UNSUPPORTED_VERSION)
         nodes = nodes_of(client.broker.directory.all(), client.listener).values()
         found = [wire.ConfigResource(one.local, TOPIC) for one in names]
         found += [wire.ConfigResource(str(one.node_id), BROKER) for one in nodes]

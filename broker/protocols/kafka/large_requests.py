@@ -11,7 +11,7 @@ from typing import Final
 from broker.api.refusal import Refusal
 from broker.protocols.kafka.apis import PRODUCE, REQUEST_HEADER, Header
 from broker.protocols.kafka.codec import MAX_ITEMS, MAX_TEXT_BYTES
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages.records import ProducePartition, ProduceRequest, ProduceTopic
 from magnetar.entry import kafka
 from magnetar.errors import InvalidFrame, MagnetarError, MessageTooLarge
@@ -81,7 +81,7 @@ class LargeRequest:
             batch.error = MessageTooLarge(f"the batch has {size_bytes:,} bytes; {limit}")
         else:
             batch.error = Refusal(
-                Code.REQUEST_TIMED_OUT, f"the request has too many bytes; {limit}; try again"
+                KafkaCode.REQUEST_TIMED_OUT, f"the request has too many bytes; {limit}; try again"
             )
         return batch
 

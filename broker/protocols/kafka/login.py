@@ -12,8 +12,8 @@ from broker.access.providers import WRONG_PASSWORD
 from broker.access.rules import Resource, namespace_resource
 from broker.api.request_limits import shortened
 from broker.protocols.credentials import password_header
-from broker.protocols.kafka.client import Client
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.client import KafkaClient
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages.cluster import (
     SaslAuthenticateRequest,
     SaslAuthenticateResponse,
@@ -42,10 +42,10 @@ class _Challenged(NamedTuple):
     verifiers: tuple[Verifier, ...]
 
 
-class Login:
+class SaslLogin:
     """The SASL state of one connection."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
         self._mechanism = ""
         self._challenged: _Challenged | None = None
@@ -79,17 +79,17 @@ class Login:
         """Choose the SASL mechanism. A refusal sets `has_failed`."""
         if self._challenged is not None:
             self.has_failed = True
-            return SaslHandshakeResponse(Code.ILLEGAL_SASL_STATE, MECHANISMS)
+            return SaslHandshakeResponse(KafkaCode.ILLEGAL_SASL_STATE, MECHANISMS)
         if request.mechanism not in MECHANISMS:
             self.has_failed = True
             problem = (
                 f"unknown mechanism {quoted(request.mechanism)}; use {' or '.join(MECHANISMS)}"
             )
             self._client.credentials.refused(Unauthorized(problem), "")
-            return SaslHandshakeResponse(Code.UNSUPPORTED_SASL_MECHANISM, MECHANISMS)
+            return SaslHandshakeResponse(KafkaCode.UNSUPPORTED_SASL_MECHANISM, MECHANISMS)
         self._mechanism = request.mechanism
         self.expects_bare_token = self._client.header.version == 0
-        return SaslHandshakeResponse(Code.NONE, MECHANISMS)
+        return SaslHandshakeResponse(KafkaCode.NONE, MECHANISMS)
 
     async def authenticate(self, request: SaslAuthenticateRequest) -> SaslAuthenticateResponse:
         """Do one round of a login, or of a renewal. A refusal sets `has_failed`.
@@ -99,7 +99,9 @@ class Login:
         """
         client, self.has_failed = self._client, True
         if not self._mechanism:
-            return SaslAuthenticateResponse(Code.ILLEGAL_SASL_STATE, "send SaslHandshake first")
+            return SaslAuthenticateResponse(
+                KafkaCode.ILLEGAL_SASL_STATE, "send SaslHandshake first"
+            )
         try:
             if self._mechanism not in HASH_NAMES:
                 token = await self._log_in(request.token.decode())
@@ -108,9 +110,11 @@ class Login:
             else:
                 token = await self._verify(self._challenged, request.token)
         except UnicodeDecodeError:
-            return SaslAuthenticateResponse(Code.SASL_AUTHENTICATION_FAILED, "not UTF-8")
+            return SaslAuthenticateResponse(KafkaCode.SASL_AUTHENTICATION_FAILED, "not UTF-8")
         except (Unauthorized, InvalidArgument) as error:
-            return SaslAuthenticateResponse(Code.SASL_AUTHENTICATION_FAILED, shortened(str(error)))
+            return SaslAuthenticateResponse(
+                KafkaCode.SASL_AUTHENTICATION_FAILED, shortened(str(error))
+            )
         self.has_failed = False
         if self._challenged is not None or (ends_ms := client.principal.ends_ms) is None:
             return SaslAuthenticateResponse(token=token)

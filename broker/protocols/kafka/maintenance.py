@@ -5,9 +5,9 @@ from broker.access.rules import LOOKUP
 from broker.api.refusal import Refusal
 from broker.api.requests import SYSTEM, Principal, TopicDescription
 from broker.protocols.kafka import replicas
-from broker.protocols.kafka.client import Client
+from broker.protocols.kafka.client import KafkaClient
 from broker.protocols.kafka.cluster import nodes_of
-from broker.protocols.kafka.errors import ACLS, ADMINISTRATION, FAILURES, Code, described
+from broker.protocols.kafka.errors import ACLS, ADMINISTRATION, FAILURES, KafkaCode, described
 from broker.protocols.kafka.messages import maintenance as wire
 from broker.protocols.kafka.rights import as_cluster
 from broker.service.administration import operations as ops
@@ -21,7 +21,7 @@ from tenants.kafka_replicas import replication_factor
 class Maintenance:
     """Handles ElectLeaders, ListPartitionReassignments and AlterPartitionReassignments."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
 
     async def _permit_looking(self, acl_operation: str) -> Principal:
@@ -59,7 +59,7 @@ class Maintenance:
                         principal, self._name_of(topic.name)
                     )
                     found.partition(one.index)
-                    one.error = Code.ELECTION_NOT_NEEDED
+                    one.error = KafkaCode.ELECTION_NOT_NEEDED
                 except FAILURES as error:
                     one.error, one.message = described(error, ADMINISTRATION)
         return wire.ElectLeadersResponse(topics=topics)
@@ -134,13 +134,13 @@ class Maintenance:
         client, name = self._client, topic.partition(wanted.index)
         if wanted.replicas is None:
             raise Refusal(
-                Code.NO_REASSIGNMENT_IN_PROGRESS, f"{name.full} has no reassignment to cancel"
+                KafkaCode.NO_REASSIGNMENT_IN_PROGRESS, f"{name.full} has no reassignment to cancel"
             )
         nodes = nodes_of(client.broker.directory.all(), client.listener)
         known, named = {one.node_id for one in nodes.values()}, {*wanted.replicas}
         if not named or named - known or len(named) < min(len(wanted.replicas), len(known)):
             raise Refusal(
-                Code.INVALID_REPLICA_ASSIGNMENT,
+                KafkaCode.INVALID_REPLICA_ASSIGNMENT,
                 f"invalid replicas {wanted.replicas[:9]}; use the brokers {sorted(known)}, and"
                 " repeat one only if all are used",
             )
@@ -149,20 +149,20 @@ class Maintenance:
             node = nodes.get(leader.broker_id if leader else "")
             if node is not None and node.node_id != wanted.replicas[0]:
                 raise Refusal(
-                    Code.INVALID_REPLICA_ASSIGNMENT,
+                    KafkaCode.INVALID_REPLICA_ASSIGNMENT,
                     f"cannot choose the leader of {name.full}: a reassignment changes only the"
                     " replication factor; to empty a broker, use: magnetar admin brokers drain",
                 )
         elif not may_change:
             raise Refusal(
-                Code.INVALID_REPLICATION_FACTOR,
+                KafkaCode.INVALID_REPLICATION_FACTOR,
                 f"the assignment would change the replication factor from {factor} to"
                 f" {len(wanted.replicas)}; allow that in the request",
             )
         return [*wanted.replicas]
 
 
-def _fail_all(topics: list[wire.TopicResults], error: Exception) -> tuple[Code, str]:
+def _fail_all(topics: list[wire.TopicResults], error: Exception) -> tuple[KafkaCode, str]:
     failure = described(error, ACLS)
     for topic in topics:
         for one in topic.partitions:

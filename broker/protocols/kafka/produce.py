@@ -18,9 +18,9 @@ from broker.api.refusal import Refusal
 from broker.api.requests import Access, Receipt
 from broker.api.transactions import ProducerEpoch, TransactionInfo
 from broker.protocols.kafka import delays
-from broker.protocols.kafka.client import Client, concurrently
+from broker.protocols.kafka.client import KafkaClient, concurrently
 from broker.protocols.kafka.configs import ProduceRules, produce_rules
-from broker.protocols.kafka.errors import FAILURES, WRITING, Code, described
+from broker.protocols.kafka.errors import FAILURES, WRITING, KafkaCode, described
 from broker.protocols.kafka.inbound import Inbound, check_header, check_records
 from broker.protocols.kafka.large_requests import SkippedBatch
 from broker.protocols.kafka.messages.records import (
@@ -126,16 +126,16 @@ class Batch(ProducedPartition):
         self.message = None
 
 
-class Producers:
+class ProduceHandler:
     """Handles Produce, and keeps the connection's producer sessions.
 
     It calls `respond` after receipts that may have completed a `Pending` response.
     """
 
-    def __init__(self, client: Client, respond: Callable[[], None]) -> None:
+    def __init__(self, client: KafkaClient, respond: Callable[[], None]) -> None:
         self.client = client
         self.respond = respond
-        self.open: dict[Key, Producer] = {}
+        self.open: dict[Key, ProduceSession] = {}
         self._unstored: dict[Key, tuple[int, int]] = {}
         """The epoch and lowest sequence number that a producer sent after its last stored batch."""
         self._closes_idle = False
@@ -224,7 +224,7 @@ class Producers:
             return skipped
         try:
             if not -1 <= progress.acks <= 1:
-                raise Refusal(Code.INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1")
+                raise Refusal(KafkaCode.INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1")
             header = check_header(content := memoryview(part.records or b""))
         except MagnetarError as error:
             code, message = described(error, WRITING)
@@ -290,7 +290,7 @@ class Producers:
     async def _permit(self, transactional_id: str) -> None:
         if not await self.client.may_write_as(transactional_id):
             raise Refusal(
-                Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+                KafkaCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
                 "the client may not use this transactional id; it needs a grant or an ACL",
             )
 
@@ -314,7 +314,7 @@ class Producers:
         topic = (await client.describe_authorized(name)).partition(partition).full
         await client.keep_records(name)
         suffix = producer_id if producer_id >= 0 else f"x{broker.random.getrandbits(64):x}"
-        producer = Producer(self, key)
+        producer = ProduceSession(self, key)
         try:
             producer.session = await broker.open_producer(
                 principal=client.credentials.principal_for(producer),
@@ -348,7 +348,7 @@ class Producers:
             is_congested = session.congested
         if session.closed or is_congested or (is_far_in_debt and session.rate_debt_s):
             raise Refusal(
-                Code.REQUEST_TIMED_OUT,
+                KafkaCode.REQUEST_TIMED_OUT,
                 f"{session.topic} cannot accept a batch now: its bookies are slow, or it has"
                 " reached a quota or rate limit; try again",
             )
@@ -364,7 +364,9 @@ class Producers:
             await self._permit(joined.transactional_id)
         self._publish(batch, producer, checked, now_ms)
 
-    def _publish(self, batch: Batch, producer: Producer, checked: Inbound, now_ms: int) -> None:
+    def _publish(
+        self, batch: Batch, producer: ProduceSession, checked: Inbound, now_ms: int
+    ) -> None:
         session = producer.session
         header = batch.header
         sources = session.sources
@@ -441,7 +443,7 @@ class Producers:
         batch.error, batch.message = described(error, WRITING)
         self._lowest_unstored(batch)
         address = self.client.address
-        is_final = batch.error in (Code.POLICY_VIOLATION, Code.INVALID_RECORD)
+        is_final = batch.error in (KafkaCode.POLICY_VIOLATION, KafkaCode.INVALID_RECORD)
         if is_final and _refusals.should_log(address.host):  # old versions carry no message
             _log.warning("refused a batch of Kafka client %s: %s", address, batch.message)
 
@@ -469,7 +471,7 @@ def _transaction_of(batch: Batch, session: ProducerSession) -> int:
         and last_pushed(session.sources) >= 0
     ):
         raise Refusal(  # unlike a fenced producer, the client can abort and continue
-            Code.UNKNOWN_PRODUCER_ID,
+            KafkaCode.UNKNOWN_PRODUCER_ID,
             f"the batch's transaction is not open in {session.topic} after a restore; abort it",
         )
     return NOT_OPEN
@@ -496,7 +498,7 @@ def _check_duplicate(batch: Batch, session: ProducerSession, sequence_id: int) -
     )
 
 
-class Producer:
+class ProduceSession:
     """One producer's session on one partition."""
 
     session: ProducerSession
@@ -504,7 +506,7 @@ class Producer:
     rules: ProduceRules
     traffic: TenantUse
 
-    def __init__(self, producers: Producers, key: Key) -> None:
+    def __init__(self, producers: ProduceHandler, key: Key) -> None:
         self._producers = producers
         self._key = key
         self.is_idle = False
@@ -544,7 +546,7 @@ class Producer:
         try:
             self._producers.stored(batch, offset := await self.session.first_ordinal_of(receipt))
             if offset < 0:
-                batch.error = Code.DUPLICATE_SEQUENCE_NUMBER
+                batch.error = KafkaCode.DUPLICATE_SEQUENCE_NUMBER
         except MagnetarError as error:
             self._producers.fail(
                 batch, ConnectionFailed(f"cannot find the batch's offset: {error}")

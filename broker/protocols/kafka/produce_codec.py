@@ -6,7 +6,7 @@ They are the same as with `codec`, which handles whatever these functions return
 import struct
 from typing import Final
 
-from broker.protocols.kafka.codec import MAX_ITEMS, Reader
+from broker.protocols.kafka.codec import MAX_ITEMS, KafkaReader
 from broker.protocols.kafka.messages.records import (
     ProducePartition,
     ProduceRequest,
@@ -74,7 +74,7 @@ def decode_request(frame: bytes, at: int) -> ProduceRequest | None:
 
 
 def _varint(frame: bytes, at: int) -> tuple[int, int]:
-    reader = Reader(frame, at)
+    reader = KafkaReader(frame, at)
     return reader.varint(), reader.at
 
 

@@ -6,8 +6,8 @@ from typing import Final
 
 from broker.access.rules import Resource
 from broker.api.refusal import Refusal
-from broker.protocols.kafka.client import Client
-from broker.protocols.kafka.errors import ACLS, FAILURES, Code, described
+from broker.protocols.kafka.client import KafkaClient
+from broker.protocols.kafka.errors import ACLS, FAILURES, KafkaCode, described
 from broker.protocols.kafka.messages import quotas as wire
 from broker.protocols.kafka.rights import as_cluster
 from broker.service.administration import operations as ops
@@ -29,7 +29,7 @@ _DEFAULT_USER: Final = [wire.Entity(USER, None)]
 class Quotas:
     """Handles DescribeClientQuotas and AlterClientQuotas."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
 
     async def describe(
@@ -56,7 +56,7 @@ class Quotas:
         matches = all(x.entity_type == USER and x.match_type != EXACT for x in request.filters)
         is_found = values and matches and (request.filters or not request.is_strict)
         return wire.DescribeClientQuotasResponse(
-            quotas=[wire.Quota(_DEFAULT_USER, values)] if is_found else []
+            quotas=[wire.ClientQuota(_DEFAULT_USER, values)] if is_found else []
         )
 
     async def alter(self, request: wire.AlterClientQuotasRequest) -> wire.AlterClientQuotasResponse:
@@ -86,18 +86,18 @@ class Quotas:
 
 
 def _invalid(message: str) -> Refusal:
-    return Refusal(Code.INVALID_REQUEST, message)
+    return Refusal(KafkaCode.INVALID_REQUEST, message)
 
 
 def _identity(entity: Sequence[wire.Entity]) -> frozenset[tuple[str, str | None]]:
     return frozenset((one.entity_type, one.name) for one in entity)
 
 
-def _check_types(types: Sequence[str], code_if_unknown: Code) -> None:
+def _check_types(types: Sequence[str], code_if_unknown: KafkaCode) -> None:
     for one in types:
         if one not in _ENTITY_TYPES:
             raise Refusal(
-                code_if_unknown if one else Code.INVALID_REQUEST,
+                code_if_unknown if one else KafkaCode.INVALID_REQUEST,
                 f"unknown entity type {quoted(one)}; use {' or '.join(_ENTITY_TYPES)}",
             )
     if len({*types}) < len(types) or (IP in types and len(types) > 1):
@@ -105,7 +105,7 @@ def _check_types(types: Sequence[str], code_if_unknown: Code) -> None:
 
 
 def _check_filters(filters: Sequence[wire.QuotaFilter]) -> None:
-    _check_types([one.entity_type for one in filters], Code.UNSUPPORTED_VERSION)
+    _check_types([one.entity_type for one in filters], KafkaCode.UNSUPPORTED_VERSION)
     for one in filters:
         is_known = one.match_type in (EXACT, DEFAULT, ANY)
         if not is_known or (one.match_type == EXACT) != (one.match is not None):
@@ -119,7 +119,7 @@ def _changed_limits(entry: wire.QuotaChanges) -> dict[str, int]:
     """Return the new values of the tenant's limits. Raises Refusal for what they cannot do."""
     if not entry.entity:
         raise _invalid("the entity is empty; name the default user")
-    _check_types([one.entity_type for one in entry.entity], Code.INVALID_REQUEST)
+    _check_types([one.entity_type for one in entry.entity], KafkaCode.INVALID_REQUEST)
     if len({one.key for one in entry.changes}) < len(entry.changes):
         raise _invalid("the request changes a quota twice; name it once")
     changes: dict[str, int] = {}

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from broker.api.refusal import Refusal
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages.topics import Growth, NewTopic
 from broker.service.administration.operations import AdministrationApi
 from tenants.kafka_replicas import replication_factor
@@ -31,18 +31,18 @@ def asked_factor(topic: NewTopic) -> int:
     if not topic.replicas:
         if topic.replication_factor < 1 and topic.replication_factor != UNSPECIFIED:
             raise Refusal(
-                Code.INVALID_REPLICATION_FACTOR,
+                KafkaCode.INVALID_REPLICATION_FACTOR,
                 f"invalid replication factor {topic.replication_factor}; use a positive one, or -1",
             )
         return min(max(topic.replication_factor, 0), MAX_COPIES)
     if (topic.partitions, topic.replication_factor) != (UNSPECIFIED, UNSPECIFIED):
         raise Refusal(
-            Code.INVALID_REQUEST,
+            KafkaCode.INVALID_REQUEST,
             "the topic has an assignment; set its partitions and its replication factor to -1",
         )
     if sorted(one.index for one in topic.replicas) != [*range(len(topic.replicas))]:
         raise Refusal(
-            Code.INVALID_REPLICA_ASSIGNMENT,
+            KafkaCode.INVALID_REPLICA_ASSIGNMENT,
             "the assignment skips or repeats a partition; number the partitions from 0",
         )
     return common_factor(one.brokers for one in topic.replicas)
@@ -53,7 +53,7 @@ def common_factor(assignments: Iterable[Sequence[int]]) -> int:
     sizes = sorted({*map(len, assignments)})
     if len(sizes) != 1 or not sizes[0]:
         raise Refusal(
-            Code.INVALID_REPLICA_ASSIGNMENT,
+            KafkaCode.INVALID_REPLICA_ASSIGNMENT,
             f"the partitions are assigned {' and '.join(map(str, sizes[:5]))} replicas; give all"
             " partitions of a topic the same number, and at least one",
         )
@@ -67,7 +67,7 @@ def check_growth(growth: Growth, current: int, policies: TopicPolicies) -> None:
     added, factor = growth.partitions - current, replication_factor(policies)
     if len(growth.replicas) != added or common_factor(x.brokers for x in growth.replicas) != factor:
         raise Refusal(
-            Code.INVALID_REPLICA_ASSIGNMENT,
+            KafkaCode.INVALID_REPLICA_ASSIGNMENT,
             f"the assignment does not fit; assign {factor} replicas to each of {added} partitions",
         )
 

@@ -5,7 +5,7 @@ from typing import Final
 
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
 from broker.api.requests import SYSTEM
-from broker.protocols.kafka.client import Client, is_visible
+from broker.protocols.kafka.client import KafkaClient, is_visible
 from magnetar.topic import TopicName
 from tenants import acl_index as acl
 
@@ -35,7 +35,7 @@ _ON_CLUSTER: Final = {
 }
 
 
-async def authorized_operations(client: Client, resource: Resource) -> int:
+async def authorized_operations(client: KafkaClient, resource: Resource) -> int:
     """Return the bit set of what the client may do with a topic, a group or Kafka's cluster."""
     operations = _ON_GROUP if resource.group is not None else _ON_TOPIC
     bits = 0
@@ -45,24 +45,24 @@ async def authorized_operations(client: Client, resource: Resource) -> int:
     return bits
 
 
-async def cluster_operations(client: Client) -> int:
+async def cluster_operations(client: KafkaClient) -> int:
     """Like `authorized_operations`, but return none to a client that may not describe it."""
     if not await client.broker.access.allows(client.principal, *on_cluster(client, acl.DESCRIBE)):
         return 0
     return await authorized_operations(client, client.namespace.as_kafka_cluster())
 
 
-def on_cluster(client: Client, acl_operation: str) -> tuple[str, Resource]:
+def on_cluster(client: KafkaClient, acl_operation: str) -> tuple[str, Resource]:
     """Return the operation and the resource to authorize for an ACL operation on the cluster."""
     return _ON_CLUSTER[acl_operation], as_cluster(client, acl_operation)
 
 
-def as_cluster(client: Client, acl_operation: str) -> Resource:
+def as_cluster(client: KafkaClient, acl_operation: str) -> Resource:
     return client.namespace.as_kafka_cluster().requiring(acl_operation)
 
 
 async def topics_of_cluster(
-    client: Client, acl_operation: str, names: Iterable[str] | None = None
+    client: KafkaClient, acl_operation: str, names: Iterable[str] | None = None
 ) -> list[TopicName]:
     """Authorize an operation on the cluster, and return its topics, or those with these names.
 

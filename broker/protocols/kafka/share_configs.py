@@ -8,8 +8,8 @@ from typing import Final
 from broker.api.refusal import Refusal
 from broker.api.requests import InitialPosition
 from broker.features.groups.share_consumer import LockRules
-from broker.protocols.kafka.client import Client
-from broker.protocols.kafka.errors import FAILURES, GROUP_CONFIGS, Code, described
+from broker.protocols.kafka.client import KafkaClient
+from broker.protocols.kafka.errors import FAILURES, GROUP_CONFIGS, KafkaCode, described
 from broker.protocols.kafka.messages import topics as wire
 from broker.settings import GroupLimits
 from magnetar.abridge import quoted
@@ -78,14 +78,16 @@ class ShareConfigs:
         for name, value in self.values.items():
             if name not in self._defaults:
                 raise Refusal(
-                    Code.INVALID_CONFIG,
+                    KafkaCode.INVALID_CONFIG,
                     f"unsupported group config {quoted(name)}; use {', '.join(self._defaults)}",
                 )
             if value != self._defaults[name] and (remedy := self._remedy(name, value)):
-                raise Refusal(Code.INVALID_CONFIG, f"invalid {name} {quoted(value)}; use {remedy}")
+                raise Refusal(
+                    KafkaCode.INVALID_CONFIG, f"invalid {name} {quoted(value)}; use {remedy}"
+                )
         if self.number(SESSION_TIMEOUT) <= self.number(HEARTBEAT_INTERVAL):
             raise Refusal(
-                Code.INVALID_CONFIG,
+                KafkaCode.INVALID_CONFIG,
                 f"invalid {SESSION_TIMEOUT} {self.number(SESSION_TIMEOUT)}; use more than"
                 f" {HEARTBEAT_INTERVAL}, which is {self.number(HEARTBEAT_INTERVAL)}",
             )
@@ -110,12 +112,12 @@ class ShareConfigs:
         return "" if is_valid else f"a number from {lowest} to {highest}"
 
 
-def configs_of(client: Client, record: ShareGroupRecord) -> ShareConfigs:
+def configs_of(client: KafkaClient, record: ShareGroupRecord) -> ShareConfigs:
     return ShareConfigs(record.configs, client.broker.settings.groups)
 
 
 async def describe_group_configs(
-    client: Client, wanted: wire.WantedConfigs, result: wire.DescribedResource
+    client: KafkaClient, wanted: wire.WantedConfigs, result: wire.DescribedResource
 ) -> None:
     """Put the configs of a group, which need not exist, or an error into `result`."""
     shares = client.broker.shares
@@ -139,7 +141,7 @@ async def describe_group_configs(
 
 
 async def alter_group_configs(
-    client: Client, resource: wire.NewConfigs | wire.ConfigChanges, only_check: bool
+    client: KafkaClient, resource: wire.NewConfigs | wire.ConfigChanges, only_check: bool
 ) -> wire.AlteredResource:
     """Replace or change the configs of a group, which need not exist."""
     result, shares = wire.AlteredResource(kind=GROUP, name=resource.name), client.broker.shares
@@ -170,25 +172,25 @@ def _normalized(value: str, config_type: int) -> str:
     return value.lower() if config_type == BOOLEAN else value
 
 
-def _described(error: Exception) -> tuple[Code, str]:
+def _described(error: Exception) -> tuple[KafkaCode, str]:
     code, message = described(error, GROUP_CONFIGS)
-    return Code.INVALID_REQUEST if code is Code.INVALID_GROUP_ID else code, message
+    return KafkaCode.INVALID_REQUEST if code is KafkaCode.INVALID_GROUP_ID else code, message
 
 
 def _changed(own: Mapping[str, str], changes: Sequence[wire.ConfigChange]) -> dict[str, str]:
     result = {**own}
     if len({one.name for one in changes}) < len(changes):
-        raise Refusal(Code.INVALID_REQUEST, "a config is changed twice; name each one once")
+        raise Refusal(KafkaCode.INVALID_REQUEST, "a config is changed twice; name each one once")
     for one in changes:
         if one.operation == DELETE:
             result.pop(one.name, None)
         elif one.value is None:
-            raise Refusal(Code.INVALID_REQUEST, f"{quoted(one.name)} has no value; use DELETE")
+            raise Refusal(KafkaCode.INVALID_REQUEST, f"{quoted(one.name)} has no value; use DELETE")
         elif one.operation == SET:
             result[one.name] = one.value.strip()
         else:
             raise Refusal(
-                Code.INVALID_CONFIG,
+                KafkaCode.INVALID_CONFIG,
                 f"invalid operation {one.operation} on {quoted(one.name)}; use SET or DELETE",
             )
     return result

@@ -12,18 +12,18 @@ from broker.api.requests import Joining, OpenConsumer, SubscriptionKind, TopicDe
 from broker.features.groups.share_consumer import (
     Acquired,
     Demand,
-    Outcome,
+    RecordOutcome,
     Settled,
     ShareConsumer,
 )
 from broker.features.groups.share_requests import needs_compacted
-from broker.protocols.kafka.client import Client, concurrently
+from broker.protocols.kafka.client import KafkaClient, concurrently
 from broker.protocols.kafka.configs import produce_rules
 from broker.protocols.kafka.errors import (
     FAILURES,
     SHARE_RECORDS,
     SHARE_SESSIONS,
-    Code,
+    KafkaCode,
     described,
 )
 from broker.protocols.kafka.fetch import MAX_READ_BYTES, MAX_WAIT_S, READ_TIMEOUT_S
@@ -44,7 +44,13 @@ MAX_SESSIONS: Final = 100
 ERROR_WAIT_S: Final = 0.1
 """The longest wait of a fetch with a failed partition. Clients retry without a pause."""
 BATCH_OPTIMIZED, RECORD_LIMIT = 0, 1
-_OUTCOMES: Final = (Outcome.REJECT, Outcome.ACCEPT, Outcome.RELEASE, Outcome.REJECT, Outcome.RENEW)
+_OUTCOMES: Final = (
+    RecordOutcome.REJECT,
+    RecordOutcome.ACCEPT,
+    RecordOutcome.RELEASE,
+    RecordOutcome.REJECT,
+    RecordOutcome.RENEW,
+)
 """The outcome of each type of acknowledgement. The first is a gap: an offset without a record."""
 
 Key = tuple[bytes, int]
@@ -73,7 +79,7 @@ class Session:
             self.consumers.popitem()[1].close()
 
 
-class Call(NamedTuple):
+class ShareFetchCall(NamedTuple):
     """What the partitions of one request share."""
 
     session: Session
@@ -84,7 +90,7 @@ class Call(NamedTuple):
 class ShareSessions:
     """Handles ShareFetch and ShareAcknowledge."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
         self._sessions: dict[tuple[str, str], Session] = {}
         self._names: dict[bytes, str] = {}
@@ -137,11 +143,11 @@ class ShareSessions:
 
     # --- sessions
 
-    async def _begin(self, request: Request) -> Call:
+    async def _begin(self, request: Request) -> ShareFetchCall:
         """Authorize a request, and open or advance its session."""
         client, shares = self._client, self._client.broker.shares
         if not (group := request.group):
-            raise Refusal(Code.INVALID_REQUEST, "the request names no group")
+            raise Refusal(KafkaCode.INVALID_REQUEST, "the request names no group")
         await shares.authorize(client.principal, client.namespace, group)
         key = group, check_member_id(request.member_id)
         if isinstance(request, wire.ShareFetchRequest):
@@ -152,27 +158,29 @@ class ShareSessions:
         new = {at for at, _ in _partitions(request) if not session or at not in session.partitions}
         if others + len(new) > (limit := client.limits.max_partitions):
             raise Refusal(
-                Code.INVALID_REQUEST,
+                KafkaCode.INVALID_REQUEST,
                 f"too many partitions: the limit is {limit:,} (setting kafka.max_partitions)",
             )
         if request.epoch == OPENING and isinstance(request, wire.ShareFetchRequest):
             session = self._open(key)
         elif session is None and request.epoch != OPENING:
-            raise Refusal(Code.SHARE_SESSION_NOT_FOUND, "this connection has no such session")
+            raise Refusal(KafkaCode.SHARE_SESSION_NOT_FOUND, "this connection has no such session")
         elif session is None or request.epoch not in (CLOSING, session.next_epoch):
-            raise Refusal(Code.INVALID_SHARE_SESSION_EPOCH, f"unexpected epoch {request.epoch}")
+            raise Refusal(
+                KafkaCode.INVALID_SHARE_SESSION_EPOCH, f"unexpected epoch {request.epoch}"
+            )
         else:
             session.next_epoch = session.next_epoch % MAX_EPOCH + 1
         configs = configs_of(client, record)
         for one in session.consumers.values():
             one.rules = configs.lock_rules
-        return Call(session, record, configs)
+        return ShareFetchCall(session, record, configs)
 
     def _open(self, key: tuple[str, str]) -> Session:
         """Begin a session. It keeps the locks of the session that it replaces."""
         if key not in self._sessions and len(self._sessions) >= MAX_SESSIONS:
             raise Refusal(
-                Code.SHARE_SESSION_LIMIT_REACHED,
+                KafkaCode.SHARE_SESSION_LIMIT_REACHED,
                 f"too many share sessions: the limit is {MAX_SESSIONS} per connection",
             )
         session = self._sessions.setdefault(key, Session(*key))
@@ -187,7 +195,7 @@ class ShareSessions:
     # --- consumers
 
     async def _consumers(
-        self, call: Call, keys: Collection[Key]
+        self, call: ShareFetchCall, keys: Collection[Key]
     ) -> dict[Key, ShareConsumer | Exception]:
         """Return the session's consumers, and open those that are missing or have ended."""
         known, topics = call.session.consumers, dict[bytes, TopicDescription | Exception]()
@@ -207,7 +215,7 @@ class ShareSessions:
                 missing[key] = topic
         return found | await concurrently(missing, lambda at: self._consume(call, missing[at], at))
 
-    async def _topic(self, call: Call, topic_id: bytes) -> TopicDescription:
+    async def _topic(self, call: ShareFetchCall, topic_id: bytes) -> TopicDescription:
         """Describe the topic with an id, and check that the member may consume it."""
         client = self._client
         if not (local := self._names.get(topic_id)):
@@ -217,7 +225,7 @@ class ShareSessions:
                 resource = Resource.of(found.name, call.session.group)
                 await client.broker.permit(client.principal, CONSUME, resource)
                 return found
-        raise Refusal(Code.UNKNOWN_TOPIC_ID, "no topic has this id")
+        raise Refusal(KafkaCode.UNKNOWN_TOPIC_ID, "no topic has this id")
 
     async def _find(self, record: ShareGroupRecord, topic_id: bytes) -> str:
         """Return the name of a topic, or "". Only the first miss describes the whole namespace."""
@@ -231,13 +239,15 @@ class ShareSessions:
         self._names[topic_id] = name
         return name
 
-    async def _consume(self, call: Call, topic: TopicDescription, key: Key) -> ShareConsumer:
+    async def _consume(
+        self, call: ShareFetchCall, topic: TopicDescription, key: Key
+    ) -> ShareConsumer:
         client, broker, group = self._client, self._client.broker, call.session.group
         if call.record.topics.get(topic.name.local) != topic.created_ms:
             record = await broker.shares.record(client.namespace, group)
             if record.topics.get(topic.name.local) != topic.created_ms:
                 raise Refusal(
-                    Code.UNKNOWN_SERVER_ERROR,
+                    KafkaCode.UNKNOWN_SERVER_ERROR,
                     f"no member of the group has subscribed to {topic.name.local}; join first",
                 )
         name = topic.partition(key[1])
@@ -277,7 +287,9 @@ class ShareSessions:
 
     # --- records
 
-    async def _acknowledge(self, call: Call, request: Request) -> dict[Key, tuple[int, str | None]]:
+    async def _acknowledge(
+        self, call: ShareFetchCall, request: Request
+    ) -> dict[Key, tuple[int, str | None]]:
         """Return the error code and message of each partition that has acknowledgements."""
         batches: dict[Key, list[wire.AcknowledgementBatch]] = {}
         for key, one in _partitions(request):
@@ -289,8 +301,12 @@ class ShareSessions:
             ranges = _ranges(batches[key], may_renew=request.renews)
             if isinstance(consumer := consumers[key], Exception):
                 raise consumer
-            if not call.configs.allows_renewal and any(x.outcome is Outcome.RENEW for x in ranges):
-                raise Refusal(Code.INVALID_RECORD_STATE, f"cannot renew a lock: {RENEWAL} is false")
+            if not call.configs.allows_renewal and any(
+                x.outcome is RecordOutcome.RENEW for x in ranges
+            ):
+                raise Refusal(
+                    KafkaCode.INVALID_RECORD_STATE, f"cannot renew a lock: {RENEWAL} is false"
+                )
             await consumer.settle(ranges)
 
         found = await concurrently(batches, settle, READ_TIMEOUT_S)
@@ -298,7 +314,7 @@ class ShareSessions:
 
     async def _acquire(
         self,
-        call: Call,
+        call: ShareFetchCall,
         request: wire.ShareFetchRequest,
         results: dict[Key, wire.AcquiredPartition],
     ) -> None:
@@ -329,11 +345,11 @@ class ShareSessions:
 def _check_fetch(request: wire.ShareFetchRequest) -> None:
     limits = request.max_wait_ms, request.min_bytes, request.max_bytes, request.max_records
     if request.renews and any(limits):
-        raise Refusal(Code.INVALID_REQUEST, "a fetch that renews locks cannot ask for records")
+        raise Refusal(KafkaCode.INVALID_REQUEST, "a fetch that renews locks cannot ask for records")
     if request.acquire_mode not in (BATCH_OPTIMIZED, RECORD_LIMIT):
-        raise Refusal(Code.INVALID_REQUEST, f"invalid acquire mode {request.acquire_mode}")
+        raise Refusal(KafkaCode.INVALID_REQUEST, f"invalid acquire mode {request.acquire_mode}")
     if request.epoch == OPENING and any(one.batches for _, one in _partitions(request)):
-        raise Refusal(Code.INVALID_REQUEST, "the first fetch of a session cannot acknowledge")
+        raise Refusal(KafkaCode.INVALID_REQUEST, "the first fetch of a session cannot acknowledge")
 
 
 def _partitions(request: Request) -> Iterator[tuple[Key, wire.SharePartition]]:
@@ -356,7 +372,7 @@ def _ranges(batches: Sequence[wire.AcknowledgementBatch], *, may_renew: bool) ->
         is_in_order = count > 0 and (not ranges or ranges[-1].last < first)
         if not (is_in_order and len(one.types) in (1, count) and {*one.types} <= {*types}):
             raise Refusal(
-                Code.INVALID_REQUEST,
+                KafkaCode.INVALID_REQUEST,
                 f"invalid acknowledgement of the offsets {one.first} to {one.last}; use ascending"
                 f" ranges, with one type or one per offset, from 0 to {types[-1]}",
             )

@@ -16,8 +16,8 @@ from broker.features.groups.api import (
 )
 from broker.features.groups.share_members import ShareMember, ShareMembers
 from broker.features.groups.views import SHARE
-from broker.protocols.kafka.client import Client
-from broker.protocols.kafka.errors import FAILURES, SHARE_GROUPS, Code, described
+from broker.protocols.kafka.client import KafkaClient
+from broker.protocols.kafka.errors import FAILURES, SHARE_GROUPS, KafkaCode, described
 from broker.protocols.kafka.messages import consumers
 from broker.protocols.kafka.messages import shares as wire
 from broker.protocols.kafka.messages.groups import ListedGroup
@@ -37,7 +37,7 @@ def check_member_id(member_id: str | None) -> str:
     """Return the id that a member has chosen. Raises Refusal if it is invalid."""
     if not member_id or not member_id.strip() or len(member_id) > MAX_MEMBER_ID_CHARACTERS:
         raise Refusal(
-            Code.INVALID_REQUEST,
+            KafkaCode.INVALID_REQUEST,
             f"invalid member id; use 1 to {MAX_MEMBER_ID_CHARACTERS} characters",
         )
     return member_id
@@ -46,7 +46,7 @@ def check_member_id(member_id: str | None) -> str:
 class ShareGroups:
     """Handles ShareGroupHeartbeat and ShareGroupDescribe, and lists and deletes share groups."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
         self._shares = client.broker.shares
 
@@ -158,7 +158,7 @@ class ShareGroups:
         found = await self._shares.list_groups(self._client.principal, self._client.namespace)
         return [ListedGroup(name, SHARE, _state(count), SHARE) for name, count in found.items()]
 
-    async def delete(self, group: str) -> Code:
+    async def delete(self, group: str) -> KafkaCode:
         """Delete a share group that has no members, with its subscriptions but not its configs."""
         client = self._client
         try:
@@ -170,19 +170,21 @@ class ShareGroups:
                     await shares.delete(client.namespace, group)
         except FAILURES as error:
             return described(error, SHARE_GROUPS)[0]
-        return Code.NONE
+        return KafkaCode.NONE
 
 
 def _check(request: wire.ShareGroupHeartbeatRequest) -> None:
     check_member_id(request.member_id)
     if not request.group.strip() or request.rack == "" or request.epoch < LEAVING:
-        raise Refusal(Code.INVALID_REQUEST, "the group or the rack is empty, or the epoch invalid")
+        raise Refusal(
+            KafkaCode.INVALID_REQUEST, "the group or the rack is empty, or the epoch invalid"
+        )
     names = request.topics or ()
     if request.epoch == JOINING and not names:
-        raise Refusal(Code.INVALID_REQUEST, "a new member needs topics")
+        raise Refusal(KafkaCode.INVALID_REQUEST, "a new member needs topics")
     if len(names) > MAX_TOPICS or any(len(one) > MAX_TEXT_CHARACTERS for one in names):
         raise Refusal(
-            Code.INVALID_REQUEST,
+            KafkaCode.INVALID_REQUEST,
             f"a member may subscribe to {MAX_TOPICS:,} topics, with names of at most"
             f" {MAX_TEXT_CHARACTERS} characters",
         )

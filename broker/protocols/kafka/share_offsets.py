@@ -7,9 +7,9 @@ from broker.api.refusal import Refusal
 from broker.api.requests import TopicDescription
 from broker.features.groups.api import GroupError, Problem
 from broker.features.groups.share_requests import SharePosition
-from broker.protocols.kafka.client import DESCRIBE_TIMEOUT_S, Client, concurrently
+from broker.protocols.kafka.client import DESCRIBE_TIMEOUT_S, KafkaClient, concurrently
 from broker.protocols.kafka.codec import NO_UUID
-from broker.protocols.kafka.errors import FAILURES, SHARE_GROUPS, Code, described
+from broker.protocols.kafka.errors import FAILURES, SHARE_GROUPS, KafkaCode, described
 from broker.protocols.kafka.messages import shares as wire
 from broker.protocols.kafka.share_subscriptions import (
     create_subscription,
@@ -20,17 +20,20 @@ from metadata.share_groups import ShareGroupRecord
 from tenants.acl_index import DELETE, DESCRIBE, READ
 
 Key = tuple[str, int]
-Error = tuple[Code, str]
+Error = tuple[KafkaCode, str]
 
-_REFUSED: Error = Code.TOPIC_AUTHORIZATION_FAILED, "the client needs a grant or an ACL on the topic"
-_UNKNOWN: Error = Code.UNKNOWN_TOPIC_OR_PARTITION, "the topic or partition does not exist"
-_UNUSED: Error = Code.UNKNOWN_TOPIC_OR_PARTITION, "the group has no offsets of this topic"
+_REFUSED: Error = (
+    KafkaCode.TOPIC_AUTHORIZATION_FAILED,
+    "the client needs a grant or an ACL on the topic",
+)
+_UNKNOWN: Error = KafkaCode.UNKNOWN_TOPIC_OR_PARTITION, "the topic or partition does not exist"
+_UNUSED: Error = KafkaCode.UNKNOWN_TOPIC_OR_PARTITION, "the group has no offsets of this topic"
 
 
 class ShareOffsets:
     """Handles DescribeShareGroupOffsets, AlterShareGroupOffsets and DeleteShareGroupOffsets."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
         self._shares = client.broker.shares
 
@@ -83,7 +86,9 @@ class ShareOffsets:
         try:
             record = await self._empty_group(group, READ)
             if any(offset < 0 for offset in given.values()):
-                raise Refusal(Code.INVALID_REQUEST, "a start offset is negative; use 0 or more")
+                raise Refusal(
+                    KafkaCode.INVALID_REQUEST, "a start offset is negative; use 0 or more"
+                )
             topics, refused = await self._readable(group, {name for name, _ in given})
             used = {x: topics[x] for x, at in given if x in topics and at in topics[x].indexes}
             async with share_administration(client) as shares:

@@ -8,8 +8,8 @@ from typing import Final
 from broker.access.rules import CONSUME, Resource
 from broker.api.refusal import Refusal
 from broker.api.requests import SYSTEM, InitialPosition, TopicDescription, subscription_not_created
-from broker.protocols.kafka.client import Client
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.client import KafkaClient
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.share_configs import configs_of
 from broker.service.administration import operations as ops
 from broker.service.administration.groups.shares import ShareAdministration
@@ -24,7 +24,7 @@ MAX_TOPICS: Final = 1_000
 
 
 async def subscribe(
-    client: Client,
+    client: KafkaClient,
     record: ShareGroupRecord,
     wanted: Collection[str],
     topics: Mapping[str, TopicDescription],
@@ -44,7 +44,7 @@ async def subscribe(
         gone = {*record.topics} - {*wanted, *await client.existing(record.topics)}
         if len({*record.topics, *changes} - gone) > MAX_TOPICS:
             raise Refusal(
-                Code.GROUP_MAX_SIZE_REACHED,
+                KafkaCode.GROUP_MAX_SIZE_REACHED,
                 f"the share group has too many topics: the limit is {MAX_TOPICS:,}; delete its"
                 " offsets of unused topics",
             )
@@ -57,17 +57,17 @@ async def subscribe(
     await shares.change_topics(client.namespace, group, changes, gone)
 
 
-async def _check_auto_creation(client: Client, group: str, topic: TopicName) -> None:
+async def _check_auto_creation(client: KafkaClient, group: str, topic: TopicName) -> None:
     if (await client.broker.resolver.resolve(topic)).auto_create_subscriptions:
         return
     async with _administration(client, ops.Subscriptions.list, topic) as api:
         existing = await api.subscriptions.list(topic.full)
     if group not in existing:  # clients report this code with its message, and do not retry
-        raise Refusal(Code.INVALID_REQUEST, str(subscription_not_created(topic.full, group)))
+        raise Refusal(KafkaCode.INVALID_REQUEST, str(subscription_not_created(topic.full, group)))
 
 
 async def create_subscription(
-    client: Client, record: ShareGroupRecord, topic: TopicDescription
+    client: KafkaClient, record: ShareGroupRecord, topic: TopicDescription
 ) -> None:
     """Give all partitions of a topic the group's subscription, unless they have it."""
     initial, time_ms = configs_of(client, record).start(client.broker.clock.wall_ms())
@@ -81,7 +81,7 @@ async def create_subscription(
 
 
 async def _changes(
-    client: Client,
+    client: KafkaClient,
     record: ShareGroupRecord,
     wanted: Collection[str],
     topics: Mapping[str, TopicDescription],
@@ -102,7 +102,7 @@ async def _changes(
 
 
 @asynccontextmanager
-async def share_administration(client: Client) -> AsyncIterator[ShareAdministration]:
+async def share_administration(client: KafkaClient) -> AsyncIterator[ShareAdministration]:
     """Yield the operations on share groups, for a request that was authorized by Kafka's rules."""
     request = client.context.administration.request
     async with request(SYSTEM, ops.ConsumerGroups.delete, client.namespace, audit=None) as api:
@@ -110,7 +110,7 @@ async def share_administration(client: Client) -> AsyncIterator[ShareAdministrat
 
 
 def _administration(
-    client: Client, operation: ops.Declared, topic: TopicName
+    client: KafkaClient, operation: ops.Declared, topic: TopicName
 ) -> AbstractAsyncContextManager[AdministrationApi]:
     """Return the admin API for a step of a request that was authorized by Kafka's rules."""
     return client.context.administration.request(SYSTEM, operation, Resource.of(topic), audit=None)

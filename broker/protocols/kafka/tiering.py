@@ -9,7 +9,7 @@ from typing import Final
 
 from broker.api.refusal import Refusal
 from broker.protocols.kafka.config_values import DEFINITIONS
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from tenants.kafka_cleanup import CLEANUP_POLICY
 from tenants.policies import INT64_MAX, UNLIMITED, TopicPolicies
 
@@ -129,4 +129,4 @@ def _check_retention(configs: Configs, unit: str) -> None:
 
 
 def _invalid(text: str) -> Refusal:
-    return Refusal(Code.INVALID_CONFIG, text)
+    return Refusal(KafkaCode.INVALID_CONFIG, text)

@@ -11,10 +11,10 @@ from broker.api.internal_topics import OFFSETS_TOPIC
 from broker.api.refusal import Refusal
 from broker.api.requests import SYSTEM
 from broker.protocols.kafka import configs, replicas, tiering
-from broker.protocols.kafka.client import Client
+from broker.protocols.kafka.client import KafkaClient
 from broker.protocols.kafka.config_values import DEFINITIONS, Type, items_of
 from broker.protocols.kafka.configs import Configs
-from broker.protocols.kafka.errors import ACLS, ADMINISTRATION, FAILURES, Code, described
+from broker.protocols.kafka.errors import ACLS, ADMINISTRATION, FAILURES, KafkaCode, described
 from broker.protocols.kafka.messages import topics as wire
 from broker.protocols.kafka.rights import on_cluster
 from broker.protocols.kafka.share_configs import GROUP, alter_group_configs, describe_group_configs
@@ -36,7 +36,7 @@ SET, DELETE, APPEND, SUBTRACT = range(4)
 UNSPECIFIED: Final = -1
 
 
-async def create_on_first_use(client: Client, name: TopicName) -> None:
+async def create_on_first_use(client: KafkaClient, name: TopicName) -> None:
     """Create a topic if the namespace allows it. Raises TopicNotFound or ResourceExists."""
     policies = await client.broker.resolver.resolve(name)
     if not policies.auto_create_topics:
@@ -54,13 +54,13 @@ def _default_partitions(policies: TopicPolicies) -> int:
     return 1 if policies.global_order else max(policies.auto_create_partitions, 1)
 
 
-async def _inherits_retention(client: Client, name: TopicName) -> bool:
+async def _inherits_retention(client: KafkaClient, name: TopicName) -> bool:
     inherited = await client.broker.resolver.stored_for_namespace(name.tenant, name.namespace)
     return not configs.RETENTION_POLICIES.isdisjoint(inherited)
 
 
 async def _create(
-    client: Client,
+    client: KafkaClient,
     api: AdministrationApi,
     name: TopicName,
     partitions: int,
@@ -103,7 +103,7 @@ async def _create(
 class Topics:
     """Handles the admin requests for topics and their configs."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
 
     async def create(self, request: wire.CreateTopicsRequest) -> wire.CreateTopicsResponse:
@@ -169,7 +169,7 @@ class Topics:
             try:
                 result.name = names.get(result.topic_id) if result.name is None else result.name
                 if result.name is None:
-                    raise Refusal(Code.UNKNOWN_TOPIC_ID, "no topic has this id")
+                    raise Refusal(KafkaCode.UNKNOWN_TOPIC_ID, "no topic has this id")
                 name = client.name_of(result.name)
                 async with client.administration(
                     ops.Topics.delete, name, f"delete {name.full}"
@@ -195,7 +195,9 @@ class Topics:
                 ) as api:
                     current = (await api.topics.get(name.full)).partitions
                     if not current:
-                        raise Refusal(Code.INVALID_PARTITIONS, f"{name.full} is not partitioned")
+                        raise Refusal(
+                            KafkaCode.INVALID_PARTITIONS, f"{name.full} is not partitioned"
+                        )
                     _check_partitions(topic.partitions, current)
                     replicas.check_growth(topic, current, await _policies(api, name))
                     if not request.validate_only:
@@ -248,7 +250,7 @@ class Topics:
     def _topic(self, kind: int, name: str) -> TopicName:
         if kind != TOPIC:
             raise Refusal(
-                Code.INVALID_REQUEST,
+                KafkaCode.INVALID_REQUEST,
                 f"the resource type {kind} has no configs; use a topic or a group",
             )
         return self._client.name_of(name)
@@ -329,7 +331,7 @@ class Topics:
                 one.operation != DELETE for one in resource.changes
             ):
                 raise Refusal(
-                    Code.INVALID_REQUEST,
+                    KafkaCode.INVALID_REQUEST,
                     "cannot set the configs of a broker; set policies instead, and reassign"
                     " without a throttle",
                 )
@@ -354,7 +356,7 @@ async def _refuse_if_offloaded(api: AdministrationApi, name: TopicName) -> None:
     state = (await api.topics.stats(name.full)).offload
     if state is not None and state.offloaded_bytes:
         raise Refusal(
-            Code.INVALID_CONFIG,
+            KafkaCode.INVALID_CONFIG,
             f"cannot turn {tiering.ENABLE} off: the topic has offloaded records, which no config"
             f" deletes; set {tiering.COPY_DISABLE}=true, and delete them or let them expire first",
         )
@@ -363,14 +365,16 @@ async def _refuse_if_offloaded(api: AdministrationApi, name: TopicName) -> None:
 def _check_partitions(partitions: int, current: int) -> None:
     if not current < partitions <= MAX_PARTITIONS:
         raise Refusal(
-            Code.INVALID_PARTITIONS,
+            KafkaCode.INVALID_PARTITIONS,
             f"partitions must be {current + 1} to {MAX_PARTITIONS:,}, not {partitions}",
         )
 
 
 def _check_once(name: str, counts: Counter[str]) -> None:
     if counts[name] > 1:
-        raise Refusal(Code.INVALID_REQUEST, f"the request has {quoted(name)} twice; remove one")
+        raise Refusal(
+            KafkaCode.INVALID_REQUEST, f"the request has {quoted(name)} twice; remove one"
+        )
 
 
 def _check_form(resource: wire.NewConfigs | wire.ConfigChanges) -> None:
@@ -382,7 +386,7 @@ def _check_form(resource: wire.NewConfigs | wire.ConfigChanges) -> None:
         if one.value is None and not (
             isinstance(one, wire.ConfigChange) and one.operation == DELETE
         ):
-            raise Refusal(Code.INVALID_REQUEST, f"{quoted(one.name)} is null; give it a value")
+            raise Refusal(KafkaCode.INVALID_REQUEST, f"{quoted(one.name)} is null; give it a value")
 
 
 def _described(
@@ -431,7 +435,7 @@ def _changed(changes: Sequence[wire.ConfigChange], policies: TopicPolicies) -> C
             result[one.name] = ",".join(kept)
         else:
             raise Refusal(
-                Code.INVALID_CONFIG,
+                KafkaCode.INVALID_CONFIG,
                 f"invalid operation {one.operation} on {quoted(one.name)}; use SET or DELETE, or"
                 " APPEND or SUBTRACT for a list",
             )

@@ -9,8 +9,8 @@ from broker.api.requests import NotPermitted
 from broker.api.transactions import NO_PRODUCER, ProducerEpoch, Status
 from broker.features.transactions.api import TransactionalIdDescription
 from broker.features.transactions.transactional_ids import TransactionalIds
-from broker.protocols.kafka.client import Client, is_visible
-from broker.protocols.kafka.errors import FAILURES, TRANSACTIONS, Code, code_of
+from broker.protocols.kafka.client import KafkaClient, is_visible
+from broker.protocols.kafka.errors import FAILURES, TRANSACTIONS, KafkaCode, code_of
 from broker.protocols.kafka.messages import transactions as wire
 from broker.protocols.kafka.messages.commits import PartitionResult, TopicResult
 from broker.protocols.kafka.messages.records import (
@@ -36,10 +36,10 @@ _UNUSED_STATES: Final = ("Dead", "PrepareEpochFence")
 Named = wire.AddPartitionsToTxnRequest | wire.AddOffsetsToTxnRequest | wire.EndTxnRequest
 
 
-class Transactions:
+class KafkaTransactions:
     """Handles InitProducerId and the requests to a transaction coordinator."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
         self._requests = client.broker.transactions
 
@@ -51,10 +51,14 @@ class Transactions:
             client.principal, client.namespace, transactional_id, acl_operation
         )
 
-    def _code(self, error: Exception, fenced_from_version: int = 2) -> Code:
+    def _code(self, error: Exception, fenced_from_version: int = 2) -> KafkaCode:
         code = code_of(error, TRANSACTIONS)
         is_old = self._client.header.version < fenced_from_version
-        return Code.INVALID_PRODUCER_EPOCH if code is Code.PRODUCER_FENCED and is_old else code
+        return (
+            KafkaCode.INVALID_PRODUCER_EPOCH
+            if code is KafkaCode.PRODUCER_FENCED and is_old
+            else code
+        )
 
     async def init_producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
         """Return a producer id and epoch, from the coordinator if there is a transactional id.
@@ -70,22 +74,22 @@ class Transactions:
         try:
             coordinator = await self._coordinator(name)
             if not 0 < timeout_ms <= broker.settings.transactions.max_timeout_ms:
-                return InitProducerIdResponse(error=Code.INVALID_TRANSACTION_TIMEOUT)
+                return InitProducerIdResponse(error=KafkaCode.INVALID_TRANSACTION_TIMEOUT)
             producer = await coordinator.init(
                 name, timeout_ms, NO_PRODUCER if min(known) < 0 else known
             )
         except InvalidArgument:
-            return InitProducerIdResponse(error=Code.INVALID_REQUEST)
+            return InitProducerIdResponse(error=KafkaCode.INVALID_REQUEST)
         except FAILURES as error:
             return InitProducerIdResponse(error=self._code(error, 4))
-        return InitProducerIdResponse(0, Code.NONE, *producer)
+        return InitProducerIdResponse(0, KafkaCode.NONE, *producer)
 
     async def add_partitions(
         self, request: wire.AddPartitionsToTxnRequest
     ) -> wire.PartitionsResponse:
         """Add partitions to the producer's transaction. If one is unknown, add none."""
         results = [TopicResult(x.name, [*map(PartitionResult, x.indexes)]) for x in request.topics]
-        code = Code.NONE
+        code = KafkaCode.NONE
         try:
             coordinator = await self._coordinator(request.transactional_id)
             names = await self._partitions(results)
@@ -106,14 +110,14 @@ class Transactions:
             topic = topics.get(wanted.name)
             for one in wanted.partitions:
                 if wanted.name in refused:
-                    one.error = Code.TOPIC_AUTHORIZATION_FAILED
+                    one.error = KafkaCode.TOPIC_AUTHORIZATION_FAILED
                 elif topic is None or one.index not in topic.indexes:
-                    one.error = Code.UNKNOWN_TOPIC_OR_PARTITION
+                    one.error = KafkaCode.UNKNOWN_TOPIC_OR_PARTITION
                 else:
                     names.append(topic.partition(one.index).full)
         if len(names) < sum(len(one.partitions) for one in results):
             raise Refusal(
-                Code.OPERATION_NOT_ATTEMPTED,
+                KafkaCode.OPERATION_NOT_ATTEMPTED,
                 "no partition was added, because one of the request is unknown or not permitted",
             )
         return names
@@ -128,7 +132,7 @@ class Transactions:
                     client.principal, client.namespace, request.group
                 )
             except NotPermitted:
-                return wire.TxnResponse(error=Code.GROUP_AUTHORIZATION_FAILED)
+                return wire.TxnResponse(error=KafkaCode.GROUP_AUTHORIZATION_FAILED)
             role = client.principal.role
             await coordinator.add(request.transactional_id, _producer(request), [topic.full], role)
         except FAILURES as error:
@@ -142,7 +146,7 @@ class Transactions:
             coordinator = await self._coordinator(request.transactional_id)
             await coordinator.end(request.transactional_id, _producer(request), status)
         except TransactionAborted:
-            return wire.TxnResponse(error=Code.INVALID_TXN_STATE)
+            return wire.TxnResponse(error=KafkaCode.INVALID_TXN_STATE)
         except FAILURES as error:
             return wire.TxnResponse(error=self._code(error))
         return wire.TxnResponse()
@@ -159,12 +163,12 @@ class Transactions:
         except FAILURES as error:
             return wire.DescribedTransaction(self._code(error), name)
         if found is None:
-            return wire.DescribedTransaction(Code.TRANSACTIONAL_ID_NOT_FOUND, name)
+            return wire.DescribedTransaction(KafkaCode.TRANSACTIONAL_ID_NOT_FOUND, name)
         indexes: dict[str, list[int]] = {}
         for one in map(TopicName.parse, found.participants):
             if is_visible(one.base):
                 indexes.setdefault(one.base.local, []).append(max(one.partition, 0))
-        head = Code.NONE, name, _state(found), found.timeout_ms, found.begun_ms or -1
+        head = KafkaCode.NONE, name, _state(found), found.timeout_ms, found.begun_ms or -1
         refused = await self._client.refused(indexes, DESCRIBE)
         topics = [TopicPartitions(*one) for one in indexes.items() if one[0] not in refused]
         return wire.DescribedTransaction(*head, *found.producer, topics)

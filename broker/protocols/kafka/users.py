@@ -10,8 +10,8 @@ from typing import Final
 from broker.access.audit import audited
 from broker.access.rules import Resource
 from broker.api.refusal import Refusal
-from broker.protocols.kafka.client import DESCRIBE_TIMEOUT_S, Client, concurrently
-from broker.protocols.kafka.errors import FAILURES, USERS, Code, described
+from broker.protocols.kafka.client import DESCRIBE_TIMEOUT_S, KafkaClient, concurrently
+from broker.protocols.kafka.errors import FAILURES, USERS, KafkaCode, described
 from broker.protocols.kafka.messages import users as wire
 from broker.service.administration import operations as ops
 from broker.service.administration.operations import AdministrationApi
@@ -29,7 +29,7 @@ Change = wire.Deletion | wire.Upsertion
 class Users:
     """Handles the requests about users of one connection."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self._client = client
 
     async def describe(
@@ -47,7 +47,7 @@ class Users:
         for name, one in found.items():
             if named[name] > 1:
                 problem = "the request names this user twice; name it once"
-                results.append(wire.DescribedUser(name, Code.DUPLICATE_RESOURCE, problem))
+                results.append(wire.DescribedUser(name, KafkaCode.DUPLICATE_RESOURCE, problem))
             elif not isinstance(one, Exception):
                 results.append(wire.DescribedUser(name, credentials=one))
             elif named or not isinstance(one, ResourceNotFound):
@@ -76,13 +76,13 @@ class Users:
         requested: list[Change] = [*request.deletions, *request.upsertions]
         for one in requested:
             changes[one.name].append(one)
-        results: dict[str, tuple[Code, str | None]] = {}
+        results: dict[str, tuple[KafkaCode, str | None]] = {}
         try:
             async with self._request(ops.Users.set_verifier) as api:
                 for name, own in changes.items():
                     try:
                         await self._alter(api, name, own)
-                        results[name] = Code.NONE, None
+                        results[name] = KafkaCode.NONE, None
                     except FAILURES as error:
                         results[name] = described(error, USERS)
         except FAILURES as error:
@@ -96,7 +96,7 @@ class Users:
         verifiers = [_verifier(one) for one in changes if isinstance(one, wire.Upsertion)]
         if len({*mechanisms}) < len(changes) or 0 < len(verifiers) < len(changes):
             raise Refusal(
-                Code.DUPLICATE_RESOURCE,
+                KafkaCode.DUPLICATE_RESOURCE,
                 "the request changes a credential twice, or both sets and deletes credentials of"
                 " this user; send separate requests",
             )
@@ -121,7 +121,7 @@ class Users:
 def _mechanism(number: int) -> str:
     if number not in MECHANISMS:
         raise Refusal(
-            Code.UNSUPPORTED_SASL_MECHANISM,
+            KafkaCode.UNSUPPORTED_SASL_MECHANISM,
             f"unknown SCRAM mechanism {number}; use {' or '.join(MECHANISMS.values())}",
         )
     return MECHANISMS[number]

@@ -3,7 +3,7 @@
 from typing import Final
 
 from broker.api.refusal import Refusal
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 
 ALIAS_BYTES: Final = 3
 MAX_ALIASED_CHARACTERS: Final = 1_024
@@ -23,7 +23,7 @@ class ClientAliases:
         """Return the topic of a PUBLISH with an alias. A given topic replaces the old one."""
         if not 0 < alias <= self._max_alias:
             raise Refusal(
-                Reason.INVALID_TOPIC_ALIAS,
+                ReasonCode.INVALID_TOPIC_ALIAS,
                 f"invalid topic alias {alias}; aliases start at 1, and the limit is"
                 f" {self._max_alias:,} (setting mqtt.max_topic_aliases)",
             )
@@ -31,7 +31,8 @@ class ClientAliases:
             self._topics[alias] = topic
         elif alias not in self._topics:
             raise Refusal(
-                Reason.PROTOCOL_ERROR, f"unknown topic alias {alias}; send it with its topic first"
+                ReasonCode.PROTOCOL_ERROR,
+                f"unknown topic alias {alias}; send it with its topic first",
             )
         return self._topics[alias]
 

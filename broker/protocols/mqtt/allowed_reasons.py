@@ -3,45 +3,45 @@
 from typing import Final
 
 from broker.features.mqtt.events import Event
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 
-_OF_ANY: Final = {Reason.SUCCESS, Reason.NOT_AUTHORIZED, Reason.QUOTA_EXCEEDED}
-_OF_PUBLISH: Final = {*_OF_ANY, Reason.INVALID_TOPIC_NAME}
+_OF_ANY: Final = {ReasonCode.SUCCESS, ReasonCode.NOT_AUTHORIZED, ReasonCode.QUOTA_EXCEEDED}
+_OF_PUBLISH: Final = {*_OF_ANY, ReasonCode.INVALID_TOPIC_NAME}
 _OF_CONNECTION: Final = {
     *_OF_PUBLISH,
-    Reason.MALFORMED_PACKET,
-    Reason.PROTOCOL_ERROR,
-    Reason.PACKET_TOO_LARGE,
-    Reason.USE_ANOTHER_SERVER,
+    ReasonCode.MALFORMED_PACKET,
+    ReasonCode.PROTOCOL_ERROR,
+    ReasonCode.PACKET_TOO_LARGE,
+    ReasonCode.USE_ANOTHER_SERVER,
 }
-_ALLOWED: Final[dict[int, set[Reason]]] = {
+_ALLOWED: Final[dict[int, set[ReasonCode]]] = {
     Event.CONNACK: {
         *_OF_CONNECTION,
-        Reason.UNSUPPORTED_VERSION,
-        Reason.INVALID_CLIENT_ID,
-        Reason.BAD_USER_NAME_OR_PASSWORD,
-        Reason.SERVER_UNAVAILABLE,
-        Reason.BAD_AUTHENTICATION_METHOD,
+        ReasonCode.UNSUPPORTED_VERSION,
+        ReasonCode.INVALID_CLIENT_ID,
+        ReasonCode.BAD_USER_NAME_OR_PASSWORD,
+        ReasonCode.SERVER_UNAVAILABLE,
+        ReasonCode.BAD_AUTHENTICATION_METHOD,
     },
     Event.DISCONNECT: {
         *_OF_CONNECTION,
-        Reason.SERVER_SHUTTING_DOWN,
-        Reason.KEEP_ALIVE_TIMEOUT,
-        Reason.SESSION_TAKEN_OVER,
-        Reason.INVALID_TOPIC_FILTER,
-        Reason.INVALID_TOPIC_ALIAS,
-        Reason.ADMINISTRATIVE_ACTION,
-        Reason.MAXIMUM_CONNECT_TIME,
+        ReasonCode.SERVER_SHUTTING_DOWN,
+        ReasonCode.KEEP_ALIVE_TIMEOUT,
+        ReasonCode.SESSION_TAKEN_OVER,
+        ReasonCode.INVALID_TOPIC_FILTER,
+        ReasonCode.INVALID_TOPIC_ALIAS,
+        ReasonCode.ADMINISTRATIVE_ACTION,
+        ReasonCode.MAXIMUM_CONNECT_TIME,
     },
     Event.PUBACK: _OF_PUBLISH,
     Event.PUBREC: _OF_PUBLISH,
 }
-_NEAREST: Final[dict[int, Reason]] = {
-    Reason.SERVER_SHUTTING_DOWN: Reason.SERVER_UNAVAILABLE,
-    Reason.SERVER_UNAVAILABLE: Reason.SERVER_SHUTTING_DOWN,
-    Reason.BAD_USER_NAME_OR_PASSWORD: Reason.NOT_AUTHORIZED,
-    Reason.MAXIMUM_CONNECT_TIME: Reason.NOT_AUTHORIZED,
-    Reason.PACKET_TOO_LARGE: Reason.QUOTA_EXCEEDED,
+_NEAREST: Final[dict[int, ReasonCode]] = {
+    ReasonCode.SERVER_SHUTTING_DOWN: ReasonCode.SERVER_UNAVAILABLE,
+    ReasonCode.SERVER_UNAVAILABLE: ReasonCode.SERVER_SHUTTING_DOWN,
+    ReasonCode.BAD_USER_NAME_OR_PASSWORD: ReasonCode.NOT_AUTHORIZED,
+    ReasonCode.MAXIMUM_CONNECT_TIME: ReasonCode.NOT_AUTHORIZED,
+    ReasonCode.PACKET_TOO_LARGE: ReasonCode.QUOTA_EXCEEDED,
 }
 
 
@@ -50,5 +50,5 @@ def reason_in(kind: int, reason: int) -> int:
     allowed = _ALLOWED.get(kind)
     if allowed is None or reason in allowed:
         return reason
-    nearest = _NEAREST.get(reason, Reason.UNSPECIFIED_ERROR)
-    return nearest if nearest in allowed else Reason.UNSPECIFIED_ERROR
+    nearest = _NEAREST.get(reason, ReasonCode.UNSPECIFIED_ERROR)
+    return nearest if nearest in allowed else ReasonCode.UNSPECIFIED_ERROR

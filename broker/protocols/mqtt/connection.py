@@ -10,12 +10,12 @@ from broker.api.refusal import Refusal
 from broker.features.mqtt.events import Event, disconnect_event
 from broker.features.mqtt.events_pb2 import Origin
 from broker.features.mqtt.links.link import MqttLink
-from broker.features.mqtt.reasons import Reason, reason_of
+from broker.features.mqtt.reasons import ReasonCode, reason_of
 from broker.protocols.credentials import ConnectionCredentials
 from broker.protocols.mqtt.allowed_reasons import reason_in
-from broker.protocols.mqtt.fields import Properties, Property, varint_at
+from broker.protocols.mqtt.fields import Properties, PropertyId, varint_at
 from broker.protocols.mqtt.login import Accepted, log_in
-from broker.protocols.mqtt.packets import V5, Codec, Login
+from broker.protocols.mqtt.packets import V5, Codec, ConnectPacket
 from broker.protocols.mqtt.read_ahead import ReadAhead
 from broker.protocols.mqtt.websocket import WebSocket
 from broker.protocols.tcp_port import (
@@ -58,7 +58,7 @@ MAX_UNREAD_BYTES: Final = MAX_MESSAGE_SIZE_BYTES + (8 << 20)
 KEEP_ALIVE_FACTOR: Final = 1.5
 CLOSE_TIMEOUT_S: Final = 3.0
 SLOW_LOGIN_S: Final = 0.5
-_MAY_RETURN: Final = (Reason.SERVER_SHUTTING_DOWN, Reason.USE_ANOTHER_SERVER)
+_MAY_RETURN: Final = (ReasonCode.SERVER_SHUTTING_DOWN, ReasonCode.USE_ANOTHER_SERVER)
 
 _log = logging.getLogger(__name__)
 _closings = LogThrottle()
@@ -66,7 +66,7 @@ _closings = LogThrottle()
 
 def _lost() -> Event:
     problem = "the connection was lost without DISCONNECT"
-    return disconnect_event(Reason.UNSPECIFIED_ERROR, problem)
+    return disconnect_event(ReasonCode.UNSPECIFIED_ERROR, problem)
 
 
 class MqttConnection(asyncio.Protocol):
@@ -134,7 +134,9 @@ class MqttConnection(asyncio.Protocol):
 
     def close(self) -> None:
         """Disconnect the client, because the broker is stopping."""
-        self.end(Refusal(Reason.SERVER_SHUTTING_DOWN, "the broker is stopping; use another one"))
+        self.end(
+            Refusal(ReasonCode.SERVER_SHUTTING_DOWN, "the broker is stopping; use another one")
+        )
 
     def abort(self) -> None:
         self._is_aborted = True
@@ -148,9 +150,11 @@ class MqttConnection(asyncio.Protocol):
         if _closings.should_log(f"{self._address.host} {type(error).__name__} {reason}"):
             _log.info("closing the connection of MQTT client %s: %s", self._address, error)
         if self._is_accepted:
-            reason = Reason(reason_in(Event.DISCONNECT, reason))
+            reason = ReasonCode(reason_in(Event.DISCONNECT, reason))
             self._send(disconnect_event(reason, str(error)))
-        elif self._logging_in is not None or reason is Reason.UNSUPPORTED_VERSION or self._is_v5:
+        elif (
+            self._logging_in is not None or reason is ReasonCode.UNSUPPORTED_VERSION or self._is_v5
+        ):
             self._send(Event(Event.CONNACK, reason=reason, problem=str(error)))
         self._leave(disconnect_event(reason, str(error), may_return=reason in _MAY_RETURN))
 
@@ -222,7 +226,7 @@ class MqttConnection(asyncio.Protocol):
                 end = found[1] + found[0]
                 if end - at > self._max_packet_bytes:
                     raise Refusal(
-                        Reason.PACKET_TOO_LARGE,
+                        ReasonCode.PACKET_TOO_LARGE,
                         f"a packet has {end - at:,} bytes; the limit is {self._max_packet_bytes:,}",
                     )
                 is_large = self._pending_bytes + end - at > MIN_PENDING_BYTES
@@ -349,7 +353,7 @@ class MqttConnection(asyncio.Protocol):
             principal, PRODUCE, topic, message.topic, self._entry.client_id
         )
         kind = Event.PUBREC if message.qos == 2 else Event.PUBACK
-        reason = Reason.NOT_AUTHORIZED
+        reason = ReasonCode.NOT_AUTHORIZED
         self.received(Event(kind, event.packet_id, reason=reason, problem=str(error)))
         return False
 
@@ -360,7 +364,7 @@ class MqttConnection(asyncio.Protocol):
                 self._broker.mqtt.refusal(
                     principal, CONSUME, topic, without_share(one.filter), self._entry.client_id
                 )
-                one.reason = Reason.NOT_AUTHORIZED
+                one.reason = ReasonCode.NOT_AUTHORIZED
 
     # --- logging in
 
@@ -369,7 +373,7 @@ class MqttConnection(asyncio.Protocol):
         self._slow_login_timer, self._is_login_slow = None, True
         self.resume()
 
-    async def _log_in(self, login: Login) -> None:
+    async def _log_in(self, login: ConnectPacket) -> None:
         broker, connect = self._broker, login.event.connect
         is_from_other_site = self._websocket is not None and self._websocket.is_from_other_site
         certificate = b"" if is_from_other_site else certificate_of(self._transport)
@@ -387,12 +391,12 @@ class MqttConnection(asyncio.Protocol):
             self._number, self._link = await link.add(self), link
         except (InvalidArgument, TopicNotFound) as error:  # the user name chooses the topic
             credentials.refused(error, self._login.topic.tenant if is_known else "")
-            self.end(Refusal(Reason.BAD_USER_NAME_OR_PASSWORD, str(error)))
+            self.end(Refusal(ReasonCode.BAD_USER_NAME_OR_PASSWORD, str(error)))
             return
         except MagnetarError as error:
             self.end(error)
             return
-        self._max_packet_bytes = self._connack[Property.MAXIMUM_PACKET_SIZE]
+        self._max_packet_bytes = self._connack[PropertyId.MAXIMUM_PACKET_SIZE]
         self._silence_s = KEEP_ALIVE_FACTOR * login.keep_alive_s
         connect.origin.CopyFrom(self._origin(login.keep_alive_s))
         link.submit(self._number, login.event)
@@ -400,10 +404,10 @@ class MqttConnection(asyncio.Protocol):
     def _prepare_connack(self, max_message_bytes: int, login: Event, *, has_id: bool) -> None:
         """Raise Refusal if it is too large, before the login can take a session over."""
         max_bytes = max(max_message_bytes - HEADER_BYTES, max_message_bytes // 2)
-        self._connack[Property.MAXIMUM_PACKET_SIZE] = max_bytes
-        self._connack[Property.SESSION_EXPIRY] = login.expiry_s
+        self._connack[PropertyId.MAXIMUM_PACKET_SIZE] = max_bytes
+        self._connack[PropertyId.SESSION_EXPIRY] = login.expiry_s
         if not has_id:
-            self._connack[Property.ASSIGNED_CLIENT_ID] = login.connect.client_id
+            self._connack[PropertyId.ASSIGNED_CLIENT_ID] = login.connect.client_id
         self._codec.check_fits("CONNACK", self._codec.encode(Event(Event.CONNACK), self._connack))
 
     def _origin(self, keep_alive_s: int) -> Origin:
@@ -429,8 +433,8 @@ class MqttConnection(asyncio.Protocol):
         self._traffic = self._broker.connections.use(principal, operation, Resource.of(topic))
 
     def _accept(self, event: Event) -> None:
-        if self._connack.pop(Property.SESSION_EXPIRY) != event.expiry_s:
-            self._connack[Property.SESSION_EXPIRY] = event.expiry_s
+        if self._connack.pop(PropertyId.SESSION_EXPIRY) != event.expiry_s:
+            self._connack[PropertyId.SESSION_EXPIRY] = event.expiry_s
         self._outgoing.write(self._codec.encode(event, self._connack))
         self._is_accepted, self._logging_in, self._connack = True, None, {}
         self._timer.cancel()
@@ -447,7 +451,7 @@ class MqttConnection(asyncio.Protocol):
             self._timer = self._loop.call_later(left_s, self._check_keep_alive)
         else:
             problem = f"no packet for {self._silence_s:g} s, which is 1.5 times its keep alive"
-            self.end(Refusal(Reason.KEEP_ALIVE_TIMEOUT, problem))
+            self.end(Refusal(ReasonCode.KEEP_ALIVE_TIMEOUT, problem))
 
     # --- to the client
 
@@ -461,9 +465,9 @@ class MqttConnection(asyncio.Protocol):
         if self._pending.size_bytes > self._pending_bytes + self._pending_bytes // 8:
             self._pending.set(max(self._pending_bytes, 0))
         if event.problem and not (
-            self._is_v5 and event.packet_id and event.reason != Reason.SERVER_UNAVAILABLE
+            self._is_v5 and event.packet_id and event.reason != ReasonCode.SERVER_UNAVAILABLE
         ):
-            self.end(Refusal(Reason(event.reason), event.problem))
+            self.end(Refusal(ReasonCode(event.reason), event.problem))
         elif kind == Event.CONNACK:
             self._accept(event)
         elif event.packet_id:
@@ -485,7 +489,7 @@ class MqttConnection(asyncio.Protocol):
             return
         if _closings.should_log(self._address.host):
             _log.warning("MQTT client %s skips a message above its maximum size", self._address)
-        self._link.submit(self._number, Event(Event.CREDIT, reason=Reason.PACKET_TOO_LARGE))
+        self._link.submit(self._number, Event(Event.CREDIT, reason=ReasonCode.PACKET_TOO_LARGE))
         if event.packet_id:
             self._link.submit(self._number, Event(Event.PUBACK, packet_id=event.packet_id))
         self._return_credit()

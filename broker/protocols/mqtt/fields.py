@@ -5,7 +5,7 @@ from enum import IntEnum
 from typing import Any, Final
 
 from broker.api.refusal import Refusal
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from magnetar.errors import InvalidFrame
 from magnetar.mqtt_filters import is_valid_string
 from magnetar.varint import varint
@@ -14,7 +14,7 @@ MAX_USER_PROPERTIES: Final = 1_000
 MAX_STRING_BYTES: Final = 0xFFFF
 
 
-class Property(IntEnum):
+class PropertyId(IntEnum):
     """The identifier of a property of MQTT 5."""
 
     PAYLOAD_FORMAT = 0x01
@@ -40,25 +40,25 @@ class Property(IntEnum):
 
 
 _NUMBER_BYTES: Final = {
-    Property.PAYLOAD_FORMAT: 1,
-    Property.REQUEST_PROBLEM_INFORMATION: 1,
-    Property.REQUEST_RESPONSE_INFORMATION: 1,
-    Property.RECEIVE_MAXIMUM: 2,
-    Property.TOPIC_ALIAS_MAXIMUM: 2,
-    Property.TOPIC_ALIAS: 2,
-    Property.MESSAGE_EXPIRY: 4,
-    Property.SESSION_EXPIRY: 4,
-    Property.WILL_DELAY: 4,
-    Property.MAXIMUM_PACKET_SIZE: 4,
+    PropertyId.PAYLOAD_FORMAT: 1,
+    PropertyId.REQUEST_PROBLEM_INFORMATION: 1,
+    PropertyId.REQUEST_RESPONSE_INFORMATION: 1,
+    PropertyId.RECEIVE_MAXIMUM: 2,
+    PropertyId.TOPIC_ALIAS_MAXIMUM: 2,
+    PropertyId.TOPIC_ALIAS: 2,
+    PropertyId.MESSAGE_EXPIRY: 4,
+    PropertyId.SESSION_EXPIRY: 4,
+    PropertyId.WILL_DELAY: 4,
+    PropertyId.MAXIMUM_PACKET_SIZE: 4,
 }
-_BINARY: Final = (Property.CORRELATION_DATA, Property.AUTHENTICATION_DATA)
+_BINARY: Final = (PropertyId.CORRELATION_DATA, PropertyId.AUTHENTICATION_DATA)
 _NEVER_ZERO: Final = (
-    Property.RECEIVE_MAXIMUM,
-    Property.MAXIMUM_PACKET_SIZE,
-    Property.SUBSCRIPTION_ID,
+    PropertyId.RECEIVE_MAXIMUM,
+    PropertyId.MAXIMUM_PACKET_SIZE,
+    PropertyId.SUBSCRIPTION_ID,
 )
 
-Properties = dict[Property, Any]
+Properties = dict[PropertyId, Any]
 """The value of `USER` is a list of names and values, alternating."""
 
 
@@ -85,14 +85,14 @@ def binary(value: bytes) -> bytes:
     return len(value).to_bytes(2) + value
 
 
-def encode_properties(properties: Mapping[Property, Any]) -> bytes:
+def encode_properties(properties: Mapping[PropertyId, Any]) -> bytes:
     """Encode properties without their total length."""
     return b"".join(encode_property(name, value) for name, value in properties.items())
 
 
-def encode_property(name: Property, value: Any) -> bytes:
+def encode_property(name: PropertyId, value: Any) -> bytes:
     """Encode one property with its identifier, or all pairs of `USER`."""
-    if name is Property.USER:  # leaves out what another protocol allows, and MQTT does not
+    if name is PropertyId.USER:  # leaves out what another protocol allows, and MQTT does not
         texts = zip(value[::2], value[1::2], strict=False)
         pairs = ((x.encode(), y.encode()) for x, y in texts if is_valid_string(x + y))
         return b"".join(
@@ -102,14 +102,14 @@ def encode_property(name: Property, value: Any) -> bytes:
         )
     if name in _NUMBER_BYTES:
         data = int(value).to_bytes(_NUMBER_BYTES[name])
-    elif name is Property.SUBSCRIPTION_ID:
+    elif name is PropertyId.SUBSCRIPTION_ID:
         data = varint(value)
     else:
         data = binary(value if name in _BINARY else value.encode())
     return bytes([name]) + data
 
 
-class Reader:
+class PacketReader:
     """Reads the fields of one packet."""
 
     __slots__ = ("_at", "_data")
@@ -159,30 +159,32 @@ class Reader:
     def packet_id(self) -> int:
         """Read a packet id, which must not be 0."""
         if not (found := int.from_bytes(self.take(2))):
-            raise Refusal(Reason.PROTOCOL_ERROR, "invalid packet id 0; use 1 to 65,535")
+            raise Refusal(ReasonCode.PROTOCOL_ERROR, "invalid packet id 0; use 1 to 65,535")
         return found
 
-    def properties(self, allowed: Collection[Property]) -> Properties:
+    def properties(self, allowed: Collection[PropertyId]) -> Properties:
         """Read the properties. User properties are allowed in every packet."""
-        data, found = Reader(self.take(self.varint())), Properties()
+        data, found = PacketReader(self.take(self.varint())), Properties()
         while data:
-            if (number := data.number(1)) == Property.USER:
-                (texts := found.setdefault(Property.USER, [])).extend((data.text(), data.text()))
+            if (number := data.number(1)) == PropertyId.USER:
+                (texts := found.setdefault(PropertyId.USER, [])).extend((data.text(), data.text()))
                 if len(texts) > 2 * MAX_USER_PROPERTIES:
                     raise Refusal(
-                        Reason.QUOTA_EXCEEDED,
+                        ReasonCode.QUOTA_EXCEEDED,
                         f"too many user properties; the limit is {MAX_USER_PROPERTIES:,}",
                     )
             elif number not in allowed or number in found:
-                raise Refusal(Reason.PROTOCOL_ERROR, f"property {number} is unexpected or repeated")
+                raise Refusal(
+                    ReasonCode.PROTOCOL_ERROR, f"property {number} is unexpected or repeated"
+                )
             else:
-                found[Property(number)] = data._value_of(Property(number))
+                found[PropertyId(number)] = data._value_of(PropertyId(number))
         return found
 
-    def _value_of(self, name: Property) -> object:
-        if name in _NUMBER_BYTES or name is Property.SUBSCRIPTION_ID:
+    def _value_of(self, name: PropertyId) -> object:
+        if name in _NUMBER_BYTES or name is PropertyId.SUBSCRIPTION_ID:
             value = self.number(_NUMBER_BYTES[name]) if name in _NUMBER_BYTES else self.varint()
             if (not value and name in _NEVER_ZERO) or (value > 1 and _NUMBER_BYTES.get(name) == 1):
-                raise Refusal(Reason.PROTOCOL_ERROR, f"invalid value {value} of {name.name}")
+                raise Refusal(ReasonCode.PROTOCOL_ERROR, f"invalid value {value} of {name.name}")
             return value
         return self.binary() if name in _BINARY else self.text()

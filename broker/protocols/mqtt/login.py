@@ -7,10 +7,10 @@ from broker.api.connection import RevocableSession
 from broker.api.refusal import Refusal
 from broker.api.requests import NotPermitted, Principal
 from broker.features.mqtt.publishing.reserved_topics import is_reserved, reserved_refusal
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from broker.features.mqtt.requests import Rights
 from broker.protocols.credentials import ConnectionCredentials, password_header
-from broker.protocols.mqtt.packets import V5, Login
+from broker.protocols.mqtt.packets import V5, ConnectPacket
 from broker.service.broker import Broker
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.mqtt_filters import DEFAULT_TOPIC
@@ -41,7 +41,7 @@ def topic_and_user(name: str) -> tuple[TopicName, str]:
 async def log_in(
     broker: Broker,
     credentials: ConnectionCredentials,
-    login: Login,
+    login: ConnectPacket,
     version: int,
     connection: RevocableSession,
 ) -> Accepted:
@@ -54,7 +54,8 @@ async def log_in(
         connect.client_id = f"auto-{broker.random.getrandbits(96):024x}"
     if not 0 < len(connect.client_id.encode()) <= MAX_CLIENT_ID_BYTES:
         raise Refusal(
-            Reason.INVALID_CLIENT_ID, f"invalid client id; use 1 to {MAX_CLIENT_ID_BYTES:,} bytes"
+            ReasonCode.INVALID_CLIENT_ID,
+            f"invalid client id; use 1 to {MAX_CLIENT_ID_BYTES:,} bytes",
         )
     try:
         topic, user = topic_and_user(login.user)
@@ -66,7 +67,7 @@ async def log_in(
     except (Unauthorized, InvalidArgument) as error:
         if isinstance(error, InvalidArgument):  # access control has recorded the others
             credentials.refused(error, "")
-        raise Refusal(Reason.BAD_USER_NAME_OR_PASSWORD, str(error)) from None
+        raise Refusal(ReasonCode.BAD_USER_NAME_OR_PASSWORD, str(error)) from None
     principal = credentials.principal
     rights = await broker.mqtt.authorize(principal, topic, connect.client_id, connection)
     if is_reserved(will.topic):

@@ -6,13 +6,13 @@ from typing import Final, cast
 from broker.api.refusal import Refusal
 from broker.features.mqtt.events import Event, Kind
 from broker.features.mqtt.events_pb2 import Connect, Filter, Message
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from broker.protocols.mqtt.aliases import BrokerAliases, ClientAliases
 from broker.protocols.mqtt.allowed_reasons import reason_in
 from broker.protocols.mqtt.fields import (
+    PacketReader,
     Properties,
-    Property,
-    Reader,
+    PropertyId,
     binary,
     encode_properties,
     encode_property,
@@ -43,24 +43,28 @@ BRIDGE_BIT: Final = 0x80
 MAX_REASON_CHARACTERS: Final = 500
 
 _VERSIONS: Final = {("MQIsdp", 3), ("MQTT", 4), ("MQTT", V5)}
-_FORWARDED: Final[tuple[Property, ...]] = (
-    Property.PAYLOAD_FORMAT,
-    Property.CONTENT_TYPE,
-    Property.RESPONSE_TOPIC,
-    Property.CORRELATION_DATA,
+_FORWARDED: Final[tuple[PropertyId, ...]] = (
+    PropertyId.PAYLOAD_FORMAT,
+    PropertyId.CONTENT_TYPE,
+    PropertyId.RESPONSE_TOPIC,
+    PropertyId.CORRELATION_DATA,
 )
-_OF_PUBLISH: Final = (*_FORWARDED, Property.MESSAGE_EXPIRY, Property.TOPIC_ALIAS)
-_OF_WILL: Final = (*_FORWARDED, Property.MESSAGE_EXPIRY, Property.WILL_DELAY)
-_OF_DISCONNECT: Final = (Property.SESSION_EXPIRY, Property.REASON_STRING, Property.SERVER_REFERENCE)
+_OF_PUBLISH: Final = (*_FORWARDED, PropertyId.MESSAGE_EXPIRY, PropertyId.TOPIC_ALIAS)
+_OF_WILL: Final = (*_FORWARDED, PropertyId.MESSAGE_EXPIRY, PropertyId.WILL_DELAY)
+_OF_DISCONNECT: Final = (
+    PropertyId.SESSION_EXPIRY,
+    PropertyId.REASON_STRING,
+    PropertyId.SERVER_REFERENCE,
+)
 _OF_CONNECT: Final = (
-    Property.SESSION_EXPIRY,
-    Property.RECEIVE_MAXIMUM,
-    Property.MAXIMUM_PACKET_SIZE,
-    Property.TOPIC_ALIAS_MAXIMUM,
-    Property.REQUEST_RESPONSE_INFORMATION,
-    Property.REQUEST_PROBLEM_INFORMATION,
-    Property.AUTHENTICATION_METHOD,
-    Property.AUTHENTICATION_DATA,
+    PropertyId.SESSION_EXPIRY,
+    PropertyId.RECEIVE_MAXIMUM,
+    PropertyId.MAXIMUM_PACKET_SIZE,
+    PropertyId.TOPIC_ALIAS_MAXIMUM,
+    PropertyId.REQUEST_RESPONSE_INFORMATION,
+    PropertyId.REQUEST_PROBLEM_INFORMATION,
+    PropertyId.AUTHENTICATION_METHOD,
+    PropertyId.AUTHENTICATION_DATA,
 )
 _WITH_FLAG: Final = (Event.PUBREL, Event.SUBSCRIBE, Event.UNSUBSCRIBE)
 _ACKNOWLEDGEMENTS: Final = (Event.PUBACK, Event.PUBREC, Event.PUBREL, Event.PUBCOMP)
@@ -70,17 +74,17 @@ _PLAIN_STARTS: Final = {
 """The start of an acknowledgement that has only a packet id, which is the same in all versions."""
 _PLAIN_KINDS: Final[dict[int, Kind]] = {start[0]: kind for kind, start in _PLAIN_STARTS.items()}
 _RETURN_CODES: Final[dict[int, int]] = {
-    Reason.SUCCESS: 0,
-    Reason.UNSUPPORTED_VERSION: 1,
-    Reason.INVALID_CLIENT_ID: 2,
-    Reason.BAD_USER_NAME_OR_PASSWORD: 4,
-    Reason.NOT_AUTHORIZED: 5,
+    ReasonCode.SUCCESS: 0,
+    ReasonCode.UNSUPPORTED_VERSION: 1,
+    ReasonCode.INVALID_CLIENT_ID: 2,
+    ReasonCode.BAD_USER_NAME_OR_PASSWORD: 4,
+    ReasonCode.NOT_AUTHORIZED: 5,
 }
 _SERVER_UNAVAILABLE: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class ConnectPacket:
     """A CONNECT packet."""
 
     event: Event
@@ -121,55 +125,57 @@ class Codec:
 
     # --- decoding
 
-    def _properties(self, data: Reader, *allowed: Property) -> Properties:
+    def _properties(self, data: PacketReader, *allowed: PropertyId) -> Properties:
         return data.properties(allowed) if self.version == V5 else {}
 
-    def decode_connect(self, body: bytes) -> Login:
+    def decode_connect(self, body: bytes) -> ConnectPacket:
         """Decode CONNECT, and keep the client's version and limits for later packets."""
-        data = Reader(body)
+        data = PacketReader(body)
         name, level = data.text(), data.number(1)
         if (name, version := level & ~BRIDGE_BIT) not in _VERSIONS:
-            raise Refusal(Reason.UNSUPPORTED_VERSION, "unknown protocol; use MQTT 3.1, 3.1.1 or 5")
+            raise Refusal(
+                ReasonCode.UNSUPPORTED_VERSION, "unknown protocol; use MQTT 3.1, 3.1.1 or 5"
+            )
         self.version, flags, keep_alive_s = version, data.number(1), data.number(2)
         self._is_bridge = level >= BRIDGE_BIT and version != V5  # MQTT 5 has options instead
         will_qos = flags >> 3 & 3
         if flags & 1 or will_qos == 3 or (flags & 0x38 and not flags & 4):
             raise InvalidFrame(f"malformed CONNECT: invalid flags {flags:#04x}")
         properties = self._properties(data, *_OF_CONNECT)
-        self.max_packet_bytes = properties.get(Property.MAXIMUM_PACKET_SIZE, MAX_PACKET_BYTES)
-        self.wants_problems = bool(properties.get(Property.REQUEST_PROBLEM_INFORMATION, True))
-        aliases = properties.get(Property.TOPIC_ALIAS_MAXIMUM, 0)
+        self.max_packet_bytes = properties.get(PropertyId.MAXIMUM_PACKET_SIZE, MAX_PACKET_BYTES)
+        self.wants_problems = bool(properties.get(PropertyId.REQUEST_PROBLEM_INFORMATION, True))
+        aliases = properties.get(PropertyId.TOPIC_ALIAS_MAXIMUM, 0)
         if aliases := min(aliases, self._limits.max_topic_aliases):
             self._broker_aliases = BrokerAliases(aliases)
-        if Property.AUTHENTICATION_METHOD in properties:
+        if PropertyId.AUTHENTICATION_METHOD in properties:
             raise Refusal(
-                Reason.BAD_AUTHENTICATION_METHOD,
+                ReasonCode.BAD_AUTHENTICATION_METHOD,
                 "enhanced authentication is not supported; use a password or a certificate",
             )
         event = Event(Event.CONNECT)
-        event.expiry_s = properties.get(Property.SESSION_EXPIRY, 0)
+        event.expiry_s = properties.get(PropertyId.SESSION_EXPIRY, 0)
         event.connect = connect = Connect()
         self._has_expiry = bool(event.expiry_s)
         connect.client_id, connect.clean_start = data.text(), bool(flags & 2)
-        connect.receive_maximum = properties.get(Property.RECEIVE_MAXIMUM, 0xFFFF)
+        connect.receive_maximum = properties.get(PropertyId.RECEIVE_MAXIMUM, 0xFFFF)
         if self.version != V5 and not connect.clean_start:
             event.expiry_s = NEVER_EXPIRES
         if flags & 4:
             of_will = self._properties(data, *_OF_WILL)
-            connect.will_delay_s = of_will.get(Property.WILL_DELAY, 0)
+            connect.will_delay_s = of_will.get(PropertyId.WILL_DELAY, 0)
             event.message = _message(data.text(), will_qos, bool(flags & 0x20), of_will)
             event.message.payload = data.binary()
         user = data.text() if flags & 0x80 else ""
         password = data.binary().decode(errors="replace") if flags & 0x40 else None
         _check_end(data)
-        return Login(event, user, password, keep_alive_s)
+        return ConnectPacket(event, user, password, keep_alive_s)
 
     def decode(self, first_byte: int, body: bytes) -> Event:
         """Decode any packet after CONNECT."""
         self.aliased_bytes = 0
         if len(body) == 2 and first_byte in _PLAIN_KINDS and (packet_id := int.from_bytes(body)):
             return Event(_PLAIN_KINDS[first_byte], packet_id)
-        kind, flags, data = first_byte >> 4, first_byte & 15, Reader(body)
+        kind, flags, data = first_byte >> 4, first_byte & 15, PacketReader(body)
         if kind == Event.PUBLISH:
             return self._decode_publish(flags, data)
         if self.version == 3:
@@ -179,7 +185,7 @@ class Codec:
         event = Event(cast("Kind", kind))
         if kind in _ACKNOWLEDGEMENTS:
             event.packet_id = data.packet_id()
-            self._decode_reason(event, data, Property.REASON_STRING)
+            self._decode_reason(event, data, PropertyId.REASON_STRING)
         elif kind in (Event.SUBSCRIBE, Event.UNSUBSCRIBE):
             self._decode_filters(event, data)
             self.check_fits("the response", _packet(0, bytes(3 + len(event.filters))))
@@ -187,61 +193,61 @@ class Codec:
                 self._added_filters[event.packet_id] = added
         elif kind == Event.DISCONNECT:
             properties = self._decode_reason(event, data, *_OF_DISCONNECT)
-            if Property.SESSION_EXPIRY in properties:
-                event.expiry_s = properties[Property.SESSION_EXPIRY]
+            if PropertyId.SESSION_EXPIRY in properties:
+                event.expiry_s = properties[PropertyId.SESSION_EXPIRY]
             if event.expiry_s and not self._has_expiry:
                 raise Refusal(
-                    Reason.PROTOCOL_ERROR,
+                    ReasonCode.PROTOCOL_ERROR,
                     "DISCONNECT cannot keep a session without an expiry; set one in CONNECT",
                 )
         elif kind != Event.PINGREQ:
-            raise Refusal(Reason.PROTOCOL_ERROR, f"unexpected packet of type {kind}")
+            raise Refusal(ReasonCode.PROTOCOL_ERROR, f"unexpected packet of type {kind}")
         _check_end(data)
         return event
 
-    def _decode_reason(self, event: Event, data: Reader, *allowed: Property) -> Properties:
+    def _decode_reason(self, event: Event, data: PacketReader, *allowed: PropertyId) -> Properties:
         if self.version == V5 and data:
             event.reason = data.number(1)
         return self._properties(data, *allowed) if data else {}
 
-    def _decode_publish(self, flags: int, data: Reader) -> Event:
+    def _decode_publish(self, flags: int, data: PacketReader) -> Event:
         if (qos := flags >> 1 & 3) == 3:
             raise InvalidFrame("malformed PUBLISH: invalid QoS 3")
         topic = data.text()
         event = Event(Event.PUBLISH, data.packet_id() if qos else 0)
         properties = data.properties(_OF_PUBLISH) if self.version == V5 else {}
-        if Property.TOPIC_ALIAS in properties:
+        if PropertyId.TOPIC_ALIAS in properties:
             if self._client_aliases is None:
                 self._client_aliases = ClientAliases(self._limits.max_topic_aliases)
-            resolved = self._client_aliases.resolve(properties[Property.TOPIC_ALIAS], topic)
+            resolved = self._client_aliases.resolve(properties[PropertyId.TOPIC_ALIAS], topic)
             topic, self.aliased_bytes = resolved, 0 if topic else len(resolved.encode())
         event.message = _message(topic, qos, bool(flags & 1), properties)
         event.message.payload = data.rest()
         return event
 
-    def _decode_filters(self, event: Event, data: Reader) -> None:
+    def _decode_filters(self, event: Event, data: PacketReader) -> None:
         event.packet_id, is_adding = data.packet_id(), event.kind == Event.SUBSCRIBE
-        properties = self._properties(data, *[Property.SUBSCRIPTION_ID] * is_adding)
+        properties = self._properties(data, *[PropertyId.SUBSCRIPTION_ID] * is_adding)
         max_filters = max(MAX_FILTERS, self._limits.max_subscriptions)
         event.filters = filters = list[Filter]()
         while data or not filters:
             if len(filters) == max_filters:
                 raise Refusal(
-                    Reason.QUOTA_EXCEEDED,
+                    ReasonCode.QUOTA_EXCEEDED,
                     f"a packet has over {max_filters:,} filters; use several packets, or raise the"
                     " setting mqtt.max_subscriptions",
                 )
             filters.append(one := Filter(filter=data.text()))
             if not (is_filter(one.filter) and is_filter(without_share(one.filter))):
-                one.reason = Reason.INVALID_TOPIC_FILTER
+                one.reason = ReasonCode.INVALID_TOPIC_FILTER
             options = data.number(1) if is_adding else 0
             one.qos, one.retain_handling = options & 3, options >> 4 & 3
             if options >> (6 if self.version == V5 else 2) or 3 in (one.qos, one.retain_handling):
                 raise InvalidFrame(f"malformed SUBSCRIBE: invalid options {options:#04x}")
             one.no_local, one.keeps_retain = bool(options & 4), bool(options & 8)
-            one.identifier = properties.get(Property.SUBSCRIPTION_ID, 0)
+            one.identifier = properties.get(PropertyId.SUBSCRIPTION_ID, 0)
             if one.no_local and one.filter.startswith(SHARE_PREFIX):
-                raise Refusal(Reason.PROTOCOL_ERROR, "a shared subscription cannot be No Local")
+                raise Refusal(ReasonCode.PROTOCOL_ERROR, "a shared subscription cannot be No Local")
             if self._is_bridge:
                 one.no_local, one.keeps_retain = not one.filter.startswith(SHARE_PREFIX), True
 
@@ -251,7 +257,7 @@ class Codec:
         """Raise Refusal if the client does not accept a packet of this size."""
         if len(packet) > self.max_packet_bytes:
             raise Refusal(
-                Reason.PACKET_TOO_LARGE,
+                ReasonCode.PACKET_TOO_LARGE,
                 f"{name} has {len(packet):,} bytes, but the client's Maximum Packet Size is"
                 f" {self.max_packet_bytes:,}; raise it",
             )
@@ -277,10 +283,10 @@ class Codec:
             head, tail = head[:2], self._reason_codes(event)
         known = encode_properties(properties or {})
         if kind == Event.CONNACK and not event.reason and self._limits.max_topic_aliases:
-            known += encode_property(Property.TOPIC_ALIAS_MAXIMUM, self._limits.max_topic_aliases)
+            known += encode_property(PropertyId.TOPIC_ALIAS_MAXIMUM, self._limits.max_topic_aliases)
         if event.problem and (self.wants_problems or kind in (Event.CONNACK, Event.DISCONNECT)):
             text = "".join(filter(str.isprintable, event.problem[:MAX_REASON_CHARACTERS]))
-            more = known + encode_property(Property.REASON_STRING, text)
+            more = known + encode_property(PropertyId.REASON_STRING, text)
             packet = _packet(_first_byte(kind), head + varint(len(more)) + more + tail)
             if len(packet) <= self.max_packet_bytes:
                 return packet
@@ -297,7 +303,9 @@ class Codec:
             is_present = event.session_present and self.version > 3
             body = bytes([is_present, _RETURN_CODES.get(event.reason, _SERVER_UNAVAILABLE)])
         elif kind == Event.SUBACK:
-            body += bytes(min(one, Reason.UNSPECIFIED_ERROR) for one in self._reason_codes(event))
+            body += bytes(
+                min(one, ReasonCode.UNSPECIFIED_ERROR) for one in self._reason_codes(event)
+            )
         elif kind == Event.UNSUBACK:
             self._added_filters.pop(event.packet_id, None)
         return _packet(_first_byte(kind), body)
@@ -321,15 +329,15 @@ class Codec:
         if self.version == V5:
             properties, identifiers = message.properties, event.identifiers
             if alias:
-                properties += encode_property(Property.TOPIC_ALIAS, alias)
+                properties += encode_property(PropertyId.TOPIC_ALIAS, alias)
             if message.ttl_ms:
                 left_s = min(-(-message.ttl_ms // 1000), NEVER_EXPIRES)
-                properties += encode_property(Property.MESSAGE_EXPIRY, left_s)
+                properties += encode_property(PropertyId.MESSAGE_EXPIRY, left_s)
             for at in range(0, len(identifiers), 4):
                 identifier = int.from_bytes(identifiers[at : at + 4])
-                properties += encode_property(Property.SUBSCRIPTION_ID, identifier)
+                properties += encode_property(PropertyId.SUBSCRIPTION_ID, identifier)
             if message.user_properties:
-                properties += encode_property(Property.USER, message.user_properties)
+                properties += encode_property(PropertyId.USER, message.user_properties)
             head += varint(len(properties)) + properties
         first_byte = Event.PUBLISH << 4 | event.is_duplicate << 3 | qos << 1 | message.retain
         return _packet(first_byte, head + message.payload)
@@ -345,7 +353,7 @@ def _packet(first_byte: int, body: bytes) -> bytes:
     return bytes((first_byte,)) + varint(len(body)) + body
 
 
-def _check_end(data: Reader) -> None:
+def _check_end(data: PacketReader) -> None:
     if data:
         raise InvalidFrame("malformed packet: it has bytes after its last field")
 
@@ -353,7 +361,7 @@ def _check_end(data: Reader) -> None:
 def _check_topic(topic: str) -> None:
     if not is_topic(topic):
         raise Refusal(
-            Reason.INVALID_TOPIC_NAME,
+            ReasonCode.INVALID_TOPIC_NAME,
             f"invalid topic {quoted(topic)}; use 1 to {MAX_TOPIC_BYTES:,} bytes in up to"
             f" {MAX_LEVELS} levels, without + and #",
         )
@@ -364,11 +372,11 @@ def _message(topic: str, qos: int, retain: bool, properties: Properties) -> Mess
     message = Message()
     message.topic, message.qos, message.retain = topic, qos, retain
     if properties:
-        if Property.RESPONSE_TOPIC in properties:
-            _check_topic(properties[Property.RESPONSE_TOPIC])
-        if Property.MESSAGE_EXPIRY in properties:
-            message.ttl_ms = 1000 * properties[Property.MESSAGE_EXPIRY] or ZERO_EXPIRY_MS
-        message.user_properties.extend(properties.get(Property.USER, ()))
+        if PropertyId.RESPONSE_TOPIC in properties:
+            _check_topic(properties[PropertyId.RESPONSE_TOPIC])
+        if PropertyId.MESSAGE_EXPIRY in properties:
+            message.ttl_ms = 1000 * properties[PropertyId.MESSAGE_EXPIRY] or ZERO_EXPIRY_MS
+        message.user_properties.extend(properties.get(PropertyId.USER, ()))
         forwarded = {name: properties[name] for name in _FORWARDED if name in properties}
         message.properties = encode_properties(forwarded)
     return message

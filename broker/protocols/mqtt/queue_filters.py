@@ -8,7 +8,7 @@ from typing import Final
 
 from broker.features.mqtt.events import Event
 from broker.features.mqtt.events_pb2 import Filter
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from magnetar.mqtt_filters import SHARE_PREFIX, is_filter
 
 QUEUE_PREFIX: Final = "$queue/"
@@ -41,6 +41,6 @@ def reason_codes(response: Event, added: set[int]) -> bytes:
             continue
         if response.kind == Event.UNSUBACK:
             reasons[at] = min(reasons[at - 1 : at + 1])
-        elif reasons[at - 1] != Reason.NOT_AUTHORIZED:  # a grant may be for the plain meaning
+        elif reasons[at - 1] != ReasonCode.NOT_AUTHORIZED:  # a grant may be for the plain meaning
             reasons[at] = reasons[at - 1]
     return bytes(one for at, one in enumerate(reasons) if at not in added)

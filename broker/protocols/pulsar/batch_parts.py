@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from broker.api.requests import WHOLE_ENTRY, Delivery, EntryKey, MessagePosition
-from broker.protocols.pulsar.client import Client
+from broker.protocols.pulsar.client import PulsarClient
 from broker.protocols.pulsar.index_support import Guesses, IndexSupport
 from broker.protocols.pulsar.outbound import Outbound, PartForm
 from broker.topic.dispatch.consumer_session import ConsumerSession
@@ -24,7 +24,7 @@ SPARE_ENTRIES: Final = 1_000
 class BatchParts:
     """The parts of batches that one consumer got under their entries' ids."""
 
-    def __init__(self, client: Client, session: ConsumerSession, guesses: Guesses) -> None:
+    def __init__(self, client: PulsarClient, session: ConsumerSession, guesses: Guesses) -> None:
         self._client = client
         self._session = session
         self._support = IndexSupport(

@@ -22,7 +22,7 @@ _log = logging.getLogger(__name__)
 Work = Coroutine[Any, Any, None]
 
 
-class Client:
+class PulsarClient:
     """The broker's end of a connection. Frames from one turn of the event loop share a write."""
 
     def __init__(self, context: HandlerContext, transport: asyncio.Transport) -> None:

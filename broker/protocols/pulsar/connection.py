@@ -9,17 +9,17 @@ from typing import Any, Final
 from broker.api.connection import MAX_TEXT_CHARACTERS
 from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar import commands_pb2 as pb
-from broker.protocols.pulsar.client import NO_REQUEST, Client
-from broker.protocols.pulsar.consumers import Consumers, Seeks
+from broker.protocols.pulsar.client import NO_REQUEST, PulsarClient
+from broker.protocols.pulsar.consumers import PulsarConsumers, Seeks
 from broker.protocols.pulsar.frames import MAX_COMMAND_BYTES, FrameReader, SendIds
 from broker.protocols.pulsar.index_support import Guesses
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.lookups import Lookups
 from broker.protocols.pulsar.outbound import METADATA_BYTES
-from broker.protocols.pulsar.producers import Producers
+from broker.protocols.pulsar.producers import PulsarProducers
 from broker.protocols.pulsar.schemas import Schemas
 from broker.protocols.pulsar.topic_watches import TopicWatches
-from broker.protocols.pulsar.transactions import Transactions
+from broker.protocols.pulsar.transactions import PulsarTransactions
 from broker.protocols.tcp_port import OpenConnection, certificate_of
 from magnetar import __version__
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, NotSupported
@@ -55,11 +55,11 @@ class PulsarConnection(asyncio.Protocol):
         self._is_connected = self._has_received = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.client = client = Client(self._context, transport)  # type: ignore[arg-type]
+        self.client = client = PulsarClient(self._context, transport)  # type: ignore[arg-type]
         self._login = login = ConnectionLogin(client, certificate_of(transport))
         self._schemas = Schemas(client, login)
-        self._producers = Producers(client, login)
-        self._consumers = Consumers(client, login, self._schemas, self._seeks, self._guesses)
+        self._producers = PulsarProducers(client, login)
+        self._consumers = PulsarConsumers(client, login, self._schemas, self._seeks, self._guesses)
         self._watches = TopicWatches(client, login)
         client.on_drained = self._consumers.resume
         self._connections.add(client)
@@ -164,7 +164,10 @@ class PulsarConnection(asyncio.Protocol):
 
     def _all_commands(self) -> dict[str, Callable[[Any], Any]]:
         client, producers, consumers = self.client, self._producers, self._consumers
-        lookups, transactions = Lookups(client, self._login), Transactions(client, self._login)
+        lookups, transactions = (
+            Lookups(client, self._login),
+            PulsarTransactions(client, self._login),
+        )
         return {
             "ping": self._pong,
             "pong": _ignore,

@@ -26,7 +26,7 @@ from broker.api.requests import (
 from broker.api.single_ids import EARLY_CHUNK
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.batch_parts import BatchParts
-from broker.protocols.pulsar.client import NO_REQUEST, Client, Work
+from broker.protocols.pulsar.client import NO_REQUEST, PulsarClient, Work
 from broker.protocols.pulsar.erased_batches import ErasedBatches
 from broker.protocols.pulsar.errors import ConsumerNotFound, error_fields
 from broker.protocols.pulsar.frames import encode, text
@@ -90,12 +90,12 @@ Seeks = FIFOCache[tuple[str, str, str], int]
 _log = logging.getLogger(__name__)
 
 
-class Consumers:
-    """Passes each consumer command of a connection to the `Consumer` with its id."""
+class PulsarConsumers:
+    """Passes each consumer command of a connection to the `PulsarConsumer` with its id."""
 
     def __init__(
         self,
-        client: Client,
+        client: PulsarClient,
         login: ConnectionLogin,
         schemas: Schemas,
         seeks: Seeks,
@@ -107,17 +107,17 @@ class Consumers:
         self.seeks = seeks
         self.guesses = guesses
         self.unsent_total = UnsentTotal()
-        self._all: dict[int, Consumer] = {}
+        self._all: dict[int, PulsarConsumer] = {}
 
     def subscribe(self, request: pb.Subscribe) -> None:
         """Open a consumer, replacing an earlier one with the same id."""
         if (before := self._all.get(request.consumer_id)) is not None:
             before.discard()  # the client has given up waiting for it
-        consumer = self._all[request.consumer_id] = Consumer(self, request)
+        consumer = self._all[request.consumer_id] = PulsarConsumer(self, request)
         self.client.streams += 1
         consumer.start()
 
-    def remove(self, consumer: Consumer) -> None:
+    def remove(self, consumer: PulsarConsumer) -> None:
         """Free the id and the credentials of a discarded consumer."""
         del self._all[consumer.id]
         self.client.streams -= 1
@@ -207,7 +207,10 @@ class Consumers:
             consumer.close(request.request_id)
 
     def _request(
-        self, consumer_id: int, request_id: int, work: Callable[[Consumer, ConsumerSession], Work]
+        self,
+        consumer_id: int,
+        request_id: int,
+        work: Callable[[PulsarConsumer, ConsumerSession], Work],
     ) -> None:
         consumer = self._all.get(consumer_id)
         if consumer is None or consumer.session is None:
@@ -216,10 +219,10 @@ class Consumers:
             self.client.request(request_id, work(consumer, consumer.session))
 
 
-class Consumer:
+class PulsarConsumer:
     """Connects one consumer of a client to a `ConsumerSession`."""
 
-    def __init__(self, consumers: Consumers, request: pb.Subscribe) -> None:
+    def __init__(self, consumers: PulsarConsumers, request: pb.Subscribe) -> None:
         self.id = request.consumer_id
         self.session: ConsumerSession | None = None
         self._consumers = consumers

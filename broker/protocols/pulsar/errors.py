@@ -12,7 +12,7 @@ from magnetar import errors
 _log = logging.getLogger(__name__)
 
 
-class Code(IntEnum):
+class PulsarCode(IntEnum):
     """An error code of Pulsar's protocol."""
 
     UNKNOWN = 0
@@ -52,43 +52,45 @@ class WrongTransactionStatus(errors.MagnetarError):
 
 
 # Clients retry after Pulsar's own codes for an invalid name and for a missing subscription.
-_CODES: Final[dict[type, Code]] = {
-    ConsumerNotFound: Code.CONSUMER_NOT_FOUND,
-    CoordinatorUnavailable: Code.COORDINATOR_NOT_FOUND,
-    InvalidHashRanges: Code.CONSUMER_ASSIGN,
-    NotPermitted: Code.AUTHORIZATION,
-    NotServing: Code.SERVICE_NOT_READY,
-    TooManyConnections: Code.TOO_MANY_REQUESTS,
-    WrongTransactionStatus: Code.INVALID_TRANSACTION_STATUS,
-    errors.BacklogQuotaExceeded: Code.QUOTA_EXCEEDED,
-    errors.ConnectionFailed: Code.METADATA,
-    errors.ConsumerBusy: Code.CONSUMER_BUSY,
-    errors.IncompatibleSchema: Code.INCOMPATIBLE_SCHEMA,
-    errors.InvalidArgument: Code.NOT_ALLOWED,
-    errors.LedgerError: Code.PERSISTENCE,
-    errors.MetadataError: Code.METADATA,
-    errors.NotOwner: Code.SERVICE_NOT_READY,
-    errors.NotSupported: Code.NOT_ALLOWED,
-    errors.ProducerBusy: Code.PRODUCER_BUSY,
-    errors.ProducerFenced: Code.PRODUCER_FENCED,
-    errors.ResourceInUse: Code.CONSUMER_BUSY,
-    errors.ResourceNotFound: Code.TOPIC_NOT_FOUND,
-    errors.SubscriptionNotFound: Code.NOT_ALLOWED,
-    errors.TopicNotFound: Code.TOPIC_NOT_FOUND,
-    errors.TopicTerminated: Code.TOPIC_TERMINATED,
-    errors.TransactionAborted: Code.INVALID_TRANSACTION_STATUS,
-    errors.TransactionConflict: Code.TRANSACTION_CONFLICT,
-    errors.TransactionNotFound: Code.TRANSACTION_NOT_FOUND,
-    errors.Unauthorized: Code.AUTHENTICATION,
+_CODES: Final[dict[type, PulsarCode]] = {
+    ConsumerNotFound: PulsarCode.CONSUMER_NOT_FOUND,
+    CoordinatorUnavailable: PulsarCode.COORDINATOR_NOT_FOUND,
+    InvalidHashRanges: PulsarCode.CONSUMER_ASSIGN,
+    NotPermitted: PulsarCode.AUTHORIZATION,
+    NotServing: PulsarCode.SERVICE_NOT_READY,
+    TooManyConnections: PulsarCode.TOO_MANY_REQUESTS,
+    WrongTransactionStatus: PulsarCode.INVALID_TRANSACTION_STATUS,
+    errors.BacklogQuotaExceeded: PulsarCode.QUOTA_EXCEEDED,
+    errors.ConnectionFailed: PulsarCode.METADATA,
+    errors.ConsumerBusy: PulsarCode.CONSUMER_BUSY,
+    errors.IncompatibleSchema: PulsarCode.INCOMPATIBLE_SCHEMA,
+    errors.InvalidArgument: PulsarCode.NOT_ALLOWED,
+    errors.LedgerError: PulsarCode.PERSISTENCE,
+    errors.MetadataError: PulsarCode.METADATA,
+    errors.NotOwner: PulsarCode.SERVICE_NOT_READY,
+    errors.NotSupported: PulsarCode.NOT_ALLOWED,
+    errors.ProducerBusy: PulsarCode.PRODUCER_BUSY,
+    errors.ProducerFenced: PulsarCode.PRODUCER_FENCED,
+    errors.ResourceInUse: PulsarCode.CONSUMER_BUSY,
+    errors.ResourceNotFound: PulsarCode.TOPIC_NOT_FOUND,
+    errors.SubscriptionNotFound: PulsarCode.NOT_ALLOWED,
+    errors.TopicNotFound: PulsarCode.TOPIC_NOT_FOUND,
+    errors.TopicTerminated: PulsarCode.TOPIC_TERMINATED,
+    errors.TransactionAborted: PulsarCode.INVALID_TRANSACTION_STATUS,
+    errors.TransactionConflict: PulsarCode.TRANSACTION_CONFLICT,
+    errors.TransactionNotFound: PulsarCode.TRANSACTION_NOT_FOUND,
+    errors.Unauthorized: PulsarCode.AUTHENTICATION,
 }
 
 
 def error_fields(error: Exception) -> dict[str, Any]:
     """Return the fields `code` and `message` of a response."""
     if isinstance(error, TimeoutError):
-        return {"code": Code.UNKNOWN, "message": "the request timed out; try again"}
+        return {"code": PulsarCode.UNKNOWN, "message": "the request timed out; try again"}
     if not isinstance(error, errors.MagnetarError):
         _log.error("a request of a Pulsar client failed", exc_info=error)
-        return {"code": Code.UNKNOWN, "message": "internal error; see the broker's log"}
-    code = next((_CODES[kind] for kind in type(error).__mro__ if kind in _CODES), Code.UNKNOWN)
+        return {"code": PulsarCode.UNKNOWN, "message": "internal error; see the broker's log"}
+    code = next(
+        (_CODES[kind] for kind in type(error).__mro__ if kind in _CODES), PulsarCode.UNKNOWN
+    )
     return {"code": code, "message": shortened(str(error))}

@@ -5,7 +5,7 @@ from typing import Final
 
 from broker.protocols.credentials import ConnectionCredentials
 from broker.protocols.pulsar import commands_pb2 as pb
-from broker.protocols.pulsar.client import Client
+from broker.protocols.pulsar.client import PulsarClient
 from broker.protocols.pulsar.frames import text
 from magnetar.errors import NotSupported
 
@@ -18,7 +18,7 @@ MIN_REFRESH_S: Final = 0.25
 class ConnectionLogin(ConnectionCredentials):
     """The credentials of a Pulsar connection, which its client renews when challenged."""
 
-    def __init__(self, client: Client, certificate: bytes) -> None:
+    def __init__(self, client: PulsarClient, certificate: bytes) -> None:
         super().__init__(client.broker, client.connection, certificate)
         self._client = client
         self._method = ""

@@ -6,7 +6,7 @@ from contextlib import suppress
 from broker.access.rules import Resource
 from broker.features.transactions.api import PULSAR_ASSIGNMENT, PULSAR_COORDINATORS
 from broker.protocols.pulsar import commands_pb2 as pb
-from broker.protocols.pulsar.client import Client
+from broker.protocols.pulsar.client import PulsarClient
 from broker.protocols.pulsar.frames import text
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.service.administration import operations as ops
@@ -38,7 +38,7 @@ def partition_names(partitions_by_topic: Mapping[str, int]) -> list[str]:
 class Lookups:
     """Handles the commands that find partitions, owners and topics."""
 
-    def __init__(self, client: Client, login: ConnectionLogin) -> None:
+    def __init__(self, client: PulsarClient, login: ConnectionLogin) -> None:
         self._client = client
         self._login = login
         self._broker = client.broker

@@ -14,8 +14,8 @@ from broker.access.rules import Resource
 from broker.api.connection import TenantUse
 from broker.api.requests import Access, AccessMode, ChecksumMismatch, Receipt
 from broker.protocols.pulsar import commands_pb2 as pb
-from broker.protocols.pulsar.client import NO_REQUEST, Client
-from broker.protocols.pulsar.errors import Code, error_fields
+from broker.protocols.pulsar.client import NO_REQUEST, PulsarClient
+from broker.protocols.pulsar.errors import PulsarCode, error_fields
 from broker.protocols.pulsar.frames import SendIds, decode_send, encode_receipt, text
 from broker.protocols.pulsar.inbound import Inbound, check_batch, check_batches
 from broker.protocols.pulsar.login import ConnectionLogin
@@ -61,13 +61,13 @@ _log = logging.getLogger(__name__)
 _refusals = LogThrottle()
 
 
-class Producers:
-    """Passes each producer command of a connection to the `Producer` with its id."""
+class PulsarProducers:
+    """Passes each producer command of a connection to the `PulsarProducer` with its id."""
 
-    def __init__(self, client: Client, login: ConnectionLogin) -> None:
+    def __init__(self, client: PulsarClient, login: ConnectionLogin) -> None:
         self.client = client
         self.login = login
-        self._all: dict[bytes, Producer] = {}
+        self._all: dict[bytes, PulsarProducer] = {}
         """The producers by the varints of their ids, which is how `SendIds` has them."""
         self._waiting_bytes = 0
         self._pause: asyncio.Task[None] | None = None
@@ -77,13 +77,16 @@ class Producers:
         """Open a producer, replacing an earlier one with the same id."""
         if (message := self._open_errors.pop(request.producer_id, None)) is not None:
             self.client.send(
-                "error", request_id=request.request_id, code=Code.QUOTA_EXCEEDED, message=message
+                "error",
+                request_id=request.request_id,
+                code=PulsarCode.QUOTA_EXCEEDED,
+                message=message,
             )
             return
         key = varint(request.producer_id)
         if (before := self._all.get(key)) is not None:
             before.discard()  # the client has given up waiting for it
-        producer = self._all[key] = Producer(self, request.producer_id)
+        producer = self._all[key] = PulsarProducer(self, request.producer_id)
         self.client.streams += 1
         producer.start(request)
 
@@ -109,13 +112,13 @@ class Producers:
         for producer in [*self._all.values()]:
             producer.discard()
 
-    def remove(self, producer: Producer) -> None:
+    def remove(self, producer: PulsarProducer) -> None:
         """Free the id and the credentials of a discarded producer."""
         del self._all[varint(producer.id)]
         self.client.streams -= 1
         self.login.forget(producer)
 
-    def fail_pending(self, producer: Producer, message: str) -> None:
+    def fail_pending(self, producer: PulsarProducer, message: str) -> None:
         """Make the client fail all unconfirmed messages of a producer when it opens that again."""
         if len(self._open_errors) < self.client.limits.max_streams:
             self._open_errors[producer.id] = message
@@ -145,10 +148,10 @@ class Producers:
             self.count_waiting(account, size_bytes=0)  # other connections may have freed memory
 
 
-class Producer:
+class PulsarProducer:
     """Connects one producer of a client to a `ProducerSession`."""
 
-    def __init__(self, producers: Producers, producer_id: int) -> None:
+    def __init__(self, producers: PulsarProducers, producer_id: int) -> None:
         self.id = producer_id
         self._producers = producers
         self._client = producers.client
@@ -413,10 +416,12 @@ class Producer:
             return  # the client gets this error when it opens the producer again
         request, fields = decode_send(ids), error_fields(error)
         if isinstance(error, TransactionAborted):
-            fields["code"] = Code.NOT_ALLOWED  # after other codes, clients send the batch again
-        must_give_up = fields["code"] == Code.NOT_ALLOWED and self._client.is_cpp_client
+            fields["code"] = (
+                PulsarCode.NOT_ALLOWED
+            )  # after other codes, clients send the batch again
+        must_give_up = fields["code"] == PulsarCode.NOT_ALLOWED and self._client.is_cpp_client
         if isinstance(error, ChecksumMismatch) or must_give_up:
-            fields["code"] = Code.CHECKSUM
+            fields["code"] = PulsarCode.CHECKSUM
         if must_give_up and self._has_chunks:
             # After giving up one chunk, it would report the receipt of the last as a success.
             self._producers.fail_pending(self, fields["message"])
@@ -425,7 +430,7 @@ class Producer:
             if not self._client.is_cpp_client:  # Java's client knows a batch by its highest id
                 sequence_id = max(sequence_id, request.highest_sequence_id)
             self._client.send("send_error", producer_id=self.id, sequence_id=sequence_id, **fields)
-        elif request.transaction_low and fields["code"] == Code.NOT_ALLOWED:
+        elif request.transaction_low and fields["code"] == PulsarCode.NOT_ALLOWED:
             self._producers.fail_pending(self, fields["message"])  # or it resends until its timeout
         if _refusals.should_log(self._client.address.host):  # some clients report only a timeout
             _log.warning(

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from broker.access.rules import PRODUCE, Resource
 from broker.protocols.pulsar import commands_pb2 as pb
-from broker.protocols.pulsar.client import Client
+from broker.protocols.pulsar.client import PulsarClient
 from broker.protocols.pulsar.frames import text
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.schemas.definitions import PARTS, PRIMITIVE_TYPES
@@ -91,7 +91,7 @@ def _schema_fields(schema: SchemaInfo, topic: str) -> dict[str, Any]:
 class Schemas:
     """Handles the commands that get and register schemas."""
 
-    def __init__(self, client: Client, login: ConnectionLogin) -> None:
+    def __init__(self, client: PulsarClient, login: ConnectionLogin) -> None:
         self._client = client
         self._login = login
 

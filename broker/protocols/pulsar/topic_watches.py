@@ -16,7 +16,7 @@ from crc32c import crc32c
 from broker.api.requests import CatalogTopic
 from broker.api.topic_pattern import TopicPattern
 from broker.protocols.pulsar import commands_pb2 as pb
-from broker.protocols.pulsar.client import Client
+from broker.protocols.pulsar.client import PulsarClient
 from broker.protocols.pulsar.frames import text
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.lookups import partition_names
@@ -33,7 +33,7 @@ _log = logging.getLogger(__name__)
 class TopicWatches:
     """The watchers of one connection, by their ids."""
 
-    def __init__(self, client: Client, login: ConnectionLogin) -> None:
+    def __init__(self, client: PulsarClient, login: ConnectionLogin) -> None:
         self._client = client
         self._login = login
         self._watchers: dict[int, _Watcher] = {}
@@ -89,7 +89,7 @@ class TopicWatches:
 
 
 class _Watcher:
-    def __init__(self, client: Client, watcher_id: int, pattern: str) -> None:
+    def __init__(self, client: PulsarClient, watcher_id: int, pattern: str) -> None:
         self._client = client
         self._id = watcher_id
         self.pattern = full_name_pattern(pattern)

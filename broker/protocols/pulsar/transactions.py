@@ -18,7 +18,7 @@ from broker.features.transactions.api import (
     Use,
 )
 from broker.protocols.pulsar import commands_pb2 as pb
-from broker.protocols.pulsar.client import Client
+from broker.protocols.pulsar.client import PulsarClient
 from broker.protocols.pulsar.errors import (
     CoordinatorUnavailable,
     WrongTransactionStatus,
@@ -53,10 +53,10 @@ def transaction_id_of(*messages: _WithTransaction) -> int:
     return 0
 
 
-class Transactions:
+class PulsarTransactions:
     """Handles the commands that begin, extend and end transactions."""
 
-    def __init__(self, client: Client, login: ConnectionLogin) -> None:
+    def __init__(self, client: PulsarClient, login: ConnectionLogin) -> None:
         self._client = client
         self._login = login
         self._requests = client.broker.transactions

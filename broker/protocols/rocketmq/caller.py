@@ -11,7 +11,7 @@ from broker.api.requests import Principal
 from broker.protocols.credentials import TOKEN_PREFIX, full_namespace, password_header
 from broker.protocols.grpc_tls import client_certificate
 from broker.protocols.rocketmq import service_pb2 as pb
-from broker.protocols.rocketmq.errors import Code
+from broker.protocols.rocketmq.errors import RocketMqCode
 from broker.service.broker import Broker
 from magnetar.abridge import quoted
 from magnetar.topic import TopicName
@@ -23,7 +23,7 @@ MAX_NAME_CHARACTERS: Final = 255
 RETRY_PREFIX: Final = "%RETRY%"
 
 
-class Group(NamedTuple):
+class GroupSubscription(NamedTuple):
     """A consumer group's subscription to one topic."""
 
     topic: str
@@ -53,26 +53,26 @@ class Caller:
         name = TopicName.parse(f"persistent://{namespace}/{resource.name}")
         if name.local.startswith(RETRY_PREFIX):
             raise Refusal(
-                Code.ILLEGAL_TOPIC,
+                RocketMqCode.ILLEGAL_TOPIC,
                 f"there is no retry topic {name.local}: a failed message is delivered again from"
                 " its own topic; use that topic, or %DLQ%GROUP for dead letters",
             )
         if name.partition >= 0:
             raise Refusal(
-                Code.ILLEGAL_TOPIC,
+                RocketMqCode.ILLEGAL_TOPIC,
                 f"{name.local} is the name of a partition; use {name.base.local}",
             )
         return name
 
-    def group(self, topic: pb.Resource, group: pb.Resource) -> Group:
+    def group(self, topic: pb.Resource, group: pb.Resource) -> GroupSubscription:
         """Return the subscription for a topic and a group. Raises InvalidTopicName or Refusal."""
         if not (0 < len(group.name) <= MAX_NAME_CHARACTERS and group.name.isprintable()):
             raise Refusal(
-                Code.ILLEGAL_CONSUMER_GROUP,
+                RocketMqCode.ILLEGAL_CONSUMER_GROUP,
                 f"invalid consumer group {quoted(group.name)}; use 1 to {MAX_NAME_CHARACTERS}"
                 " printable characters",
             )
-        return Group(self.topic(topic).full, group.name)
+        return GroupSubscription(self.topic(topic).full, group.name)
 
 
 async def authenticate(broker: Broker, context: Any) -> Caller:
@@ -92,7 +92,7 @@ async def authenticate(broker: Broker, context: Any) -> Caller:
     await broker.permit(principal, "cluster.get", Resource())
     if len(client_id := headers.get("x-mq-client-id", "")) > MAX_NAME_CHARACTERS:
         raise Refusal(
-            Code.BAD_REQUEST,
+            RocketMqCode.BAD_REQUEST,
             f"the client id has {len(client_id):,} characters; use at most {MAX_NAME_CHARACTERS}",
         )
     return Caller(principal, client_id, headers.get("x-mq-namespace", ""), context.time_remaining())

@@ -15,18 +15,18 @@ from broker.access.rules import CONSUME, Resource
 from broker.api.refusal import Refusal
 from broker.protocols.handler import HandlerContext
 from broker.protocols.rocketmq import service_pb2 as pb
-from broker.protocols.rocketmq.caller import Caller, Group
+from broker.protocols.rocketmq.caller import Caller, GroupSubscription
 from broker.protocols.rocketmq.conversion import incoming, ms_of, time_of
 from broker.protocols.rocketmq.dead_letter_queues import DeadLetterQueues, is_dead_letter_queue
-from broker.protocols.rocketmq.errors import OK, Code, refusing, status_of
+from broker.protocols.rocketmq.errors import OK, RocketMqCode, refusing, status_of
 from broker.protocols.rocketmq.renewals import Renewals
 from broker.selector.message_filter import parse_filter
 from broker.service.gateway.gateway import GatewayRequest
 from broker.service.gateway.values import (
     MAX_MESSAGES,
-    Received,
     ReceivedMessage,
     ReceiveOptions,
+    ReceiveResult,
     check_count,
 )
 from magnetar.argument_range import check_range
@@ -53,7 +53,7 @@ DEAD_LETTER_POLL_S: Final = 0.5
 Write = Callable[[pb.ReceiveMessageResponse], Awaitable[None]]
 
 
-class Consuming:
+class ConsumerCalls:
     """Handles the calls of simple consumers and push consumers."""
 
     def __init__(self, context: HandlerContext, renewals: Renewals) -> None:
@@ -90,7 +90,9 @@ class Consuming:
                 raise
         return pb.ReceiveMessageResponse(status=OK)
 
-    async def _lease(self, caller: Caller, group: Group, options: ReceiveOptions) -> Received:
+    async def _lease(
+        self, caller: Caller, group: GroupSubscription, options: ReceiveOptions
+    ) -> ReceiveResult:
         async with self._gateway.request(caller.principal, CONSUME, *group) as allowed:
             topic = Resource.named(topic=group.topic)
             use = self._gateway.broker.connections.use(caller.principal, CONSUME, topic)
@@ -104,10 +106,10 @@ class Consuming:
     async def _lease_dead_letters(
         self,
         caller: Caller,
-        queue: Group,
+        queue: GroupSubscription,
         options: ReceiveOptions,
         request: pb.ReceiveMessageRequest,
-    ) -> tuple[Group, Received]:
+    ) -> tuple[GroupSubscription, ReceiveResult]:
         """Lease the messages of one topic of a `%DLQ%GROUP`.
 
         The error of a topic is raised only if no other has messages. Raises TopicNotFound if there
@@ -120,7 +122,7 @@ class Consuming:
         while True:
             async with self._gateway.request(caller.principal, CONSUME, *queue):
                 topics = await self._dead_letter_queues.topics_of(name)
-            groups = [Group(topic, queue.name) for topic in topics]
+            groups = [GroupSubscription(topic, queue.name) for topic in topics]
             for group in groups if request.auto_renew else ():
                 await self._renewals.give_back_attempt(caller, group, request.attempt_id)
             failure, is_found = None, False
@@ -145,7 +147,7 @@ class Consuming:
                 f"{name.local} does not exist before the group's first dead letter; check the"
                 " group's name, and whether its subscriptions name other dead-letter topics"
             )
-        return queue, Received()
+        return queue, ReceiveResult()
 
     def _options(self, caller: Caller, request: pb.ReceiveMessageRequest) -> ReceiveOptions:
         check_range("the batch size", request.batch_size, 1, 2**31)
@@ -159,9 +161,13 @@ class Consuming:
                 self._renewals.lease_ms,
             )
         else:
-            raise Refusal(Code.CLIENT_ID_REQUIRED, "a push consumer must send x-mq-client-id")
+            raise Refusal(
+                RocketMqCode.CLIENT_ID_REQUIRED, "a push consumer must send x-mq-client-id"
+            )
         if (wait_ms := ms_of(request.long_polling_timeout)) < 0:
-            raise Refusal(Code.ILLEGAL_POLLING_TIME, f"cannot wait {wait_ms:,} ms; give 0 or more")
+            raise Refusal(
+                RocketMqCode.ILLEGAL_POLLING_TIME, f"cannot wait {wait_ms:,} ms; give 0 or more"
+            )
         if caller.timeout_s is not None:
             left_ms = max(0, round((caller.timeout_s - RESPONSE_MARGIN_S) * 1000))
             is_given = request.HasField("long_polling_timeout")
@@ -181,7 +187,7 @@ class Consuming:
 
     def _invisible_ms(self, duration: pb.Time, min_ms: int) -> int:
         max_ms = round(self._settings.limits.pull.longest_lease_s * 1000)
-        with refusing(Code.ILLEGAL_INVISIBLE_TIME):
+        with refusing(RocketMqCode.ILLEGAL_INVISIBLE_TIME):
             check_range("the invisible time in milliseconds", ms_of(duration), min_ms, max_ms)
         return ms_of(duration)
 
@@ -205,7 +211,9 @@ class Consuming:
                 response.status.message = "see the status of each entry"
         return response
 
-    async def _acknowledge(self, caller: Caller, group: Group, handles: Sequence[str]) -> pb.Status:
+    async def _acknowledge(
+        self, caller: Caller, group: GroupSubscription, handles: Sequence[str]
+    ) -> pb.Status:
         try:
             for source, ack_ids in _ack_ids(group, handles).items():
                 async with self._settling(caller, source) as allowed:
@@ -249,31 +257,35 @@ class Consuming:
         return pb.StatusResponse(status=OK)
 
     @asynccontextmanager
-    async def _settling(self, caller: Caller, group: Group) -> AsyncIterator[GatewayRequest]:
+    async def _settling(
+        self, caller: Caller, group: GroupSubscription
+    ) -> AsyncIterator[GatewayRequest]:
         """Clients retry without end after any code other than INVALID_RECEIPT_HANDLE."""
         async with self._gateway.request(caller.principal, CONSUME, *group) as allowed:
             gone = (SubscriptionNotFound, TopicNotFound, MessageNotFound)
-            with refusing(Code.INVALID_RECEIPT_HANDLE, *gone):
+            with refusing(RocketMqCode.INVALID_RECEIPT_HANDLE, *gone):
                 yield allowed
 
 
-def _ack_ids(group: Group, handles: Sequence[str]) -> dict[Group, list[str]]:
+def _ack_ids(
+    group: GroupSubscription, handles: Sequence[str]
+) -> dict[GroupSubscription, list[str]]:
     """Return the ack ids in receipt handles, by the subscription that delivered them."""
     topic = TopicName.parse(group.topic)
     if not is_dead_letter_queue(topic):
         return {group: [one[1:] for one in handles]}
-    found: dict[Group, list[str]] = {}
+    found: dict[GroupSubscription, list[str]] = {}
     for handle in handles:
         ack_id, _, local = handle[1:].partition(" ")
-        with refusing(Code.INVALID_RECEIPT_HANDLE):
+        with refusing(RocketMqCode.INVALID_RECEIPT_HANDLE):
             source = TopicName.parse(replace(topic, local=local or topic.local).full)
-        found.setdefault(Group(source.full, group.name), []).append(ack_id)
+        found.setdefault(GroupSubscription(source.full, group.name), []).append(ack_id)
     return found
 
 
 def _filter(given: pb.FilterExpression) -> tuple[str, str]:
     """Return the tags and the expression."""
-    with refusing(Code.ILLEGAL_FILTER_EXPRESSION):
+    with refusing(RocketMqCode.ILLEGAL_FILTER_EXPRESSION):
         if given.type not in (0, pb.TAG, pb.SQL):
             raise InvalidArgument(f"unknown filter type {given.type}; use TAG or SQL")
         found = ("", given.expression) if given.type == pb.SQL else (given.expression, "")

@@ -13,7 +13,7 @@ from typing import Final
 from broker.api.half_messages import MESSAGE_ID, TRANSACTION, TYPE, HalfMessage, held_until
 from broker.api.refusal import Refusal
 from broker.protocols.rocketmq import service_pb2 as pb
-from broker.protocols.rocketmq.errors import Code
+from broker.protocols.rocketmq.errors import RocketMqCode
 from broker.service.gateway.values import ReceivedMessage
 from magnetar.abridge import quoted
 from magnetar.dead_letter import DeadLetter
@@ -60,7 +60,7 @@ def type_of(system: pb.SystemProperties) -> pb.MessageType.ValueType:
     found, *others = implied or [pb.NORMAL]
     if others or given not in (0, found):
         raise Refusal(
-            Code.MESSAGE_PROPERTY_CONFLICT_WITH_TYPE,
+            RocketMqCode.MESSAGE_PROPERTY_CONFLICT_WITH_TYPE,
             f"the message's properties do not fit its type {pb.MessageType.Name(given)}; give a"
             " message group to FIFO messages only, and a delivery time to delayed ones only",
         )
@@ -95,7 +95,8 @@ def outgoing(
 def _checked_ms(what: str, time: pb.Time) -> int:
     if not 0 <= (found := ms_of(time)) <= MAX_TIME_MS:
         raise Refusal(
-            Code.ILLEGAL_DELIVERY_TIME, f"{what} is {found:,} ms; give 0 to {MAX_TIME_MS:,} ms"
+            RocketMqCode.ILLEGAL_DELIVERY_TIME,
+            f"{what} is {found:,} ms; give 0 to {MAX_TIME_MS:,} ms",
         )
     return found
 
@@ -104,19 +105,19 @@ def _properties(message: pb.Message) -> dict[str, str]:
     system = message.system_properties
     if not 0 < len(system.message_id) <= MAX_ID_CHARACTERS:
         raise Refusal(
-            Code.ILLEGAL_MESSAGE_ID,
+            RocketMqCode.ILLEGAL_MESSAGE_ID,
             f"invalid message id {quoted(system.message_id)}; use 1 to {MAX_ID_CHARACTERS}"
             " characters",
         )
     if (size := message.ByteSize() - len(message.body)) > MAX_PROPERTIES_BYTES:
         raise Refusal(
-            Code.MESSAGE_PROPERTIES_TOO_LARGE,
+            RocketMqCode.MESSAGE_PROPERTIES_TOO_LARGE,
             f"the message's properties take {size:,} bytes; use at most {MAX_PROPERTIES_BYTES:,}",
         )
     for name in message.user_properties:
         if name.startswith(PREFIX):
             raise Refusal(
-                Code.ILLEGAL_MESSAGE_PROPERTY_KEY,
+                RocketMqCode.ILLEGAL_MESSAGE_PROPERTY_KEY,
                 f"the property name {quoted(name)} is reserved; do not begin it with {PREFIX!r}",
             )
     own = {
@@ -136,9 +137,11 @@ def _body(message: pb.Message, max_bytes: int) -> bytes:
         try:
             body = inflater.decompress(body, max_bytes + 1)
         except zlib.error as error:
-            raise Refusal(Code.MESSAGE_CORRUPTED, f"the body is not valid gzip: {error}") from None
+            raise Refusal(
+                RocketMqCode.MESSAGE_CORRUPTED, f"the body is not valid gzip: {error}"
+            ) from None
         if len(body) <= max_bytes and (not inflater.eof or inflater.unused_data):
-            raise Refusal(Code.MESSAGE_CORRUPTED, "the body is not exactly one gzip stream")
+            raise Refusal(RocketMqCode.MESSAGE_CORRUPTED, "the body is not exactly one gzip stream")
     elif system.body_encoding not in (0, pb.IDENTITY):
         raise NotSupported(f"unknown body encoding {system.body_encoding}; use none or gzip")
     if len(body) > max_bytes:
@@ -157,7 +160,7 @@ def _check_digest(body: bytes, digest: pb.Digest) -> None:
         return
     if digest.checksum and digest.checksum.lower().lstrip("0") != found.lstrip("0"):
         raise Refusal(
-            Code.MESSAGE_CORRUPTED,
+            RocketMqCode.MESSAGE_CORRUPTED,
             f"the body has the digest {found}, not {quoted(digest.checksum)}; send it again",
         )
 

@@ -45,7 +45,7 @@ _CODES: Final[dict[type, pb.Code.ValueType]] = {
 _log = logging.getLogger(__name__)
 
 
-class Code(IntEnum):
+class RocketMqCode(IntEnum):
     """The codes that a `Refusal` may have. Generated enums are plain ints at run time."""
 
     BAD_REQUEST = pb.BAD_REQUEST
@@ -68,7 +68,7 @@ class Code(IntEnum):
 
 
 @contextmanager
-def refusing(code: Code, *kinds: type[errors.MagnetarError]) -> Iterator[None]:
+def refusing(code: RocketMqCode, *kinds: type[errors.MagnetarError]) -> Iterator[None]:
     """Turn InvalidArgument and errors of these `kinds` into a `Refusal` with this code."""
     try:
         yield
@@ -85,7 +85,7 @@ def status_of(error: Exception) -> pb.Status:
     if not isinstance(error, errors.MagnetarError):
         _log.error("a request of a RocketMQ client failed", exc_info=error)
         return pb.Status(code=pb.INTERNAL_SERVER_ERROR, message="see the broker's log")
-    if (own := own_code(error, Code)) is not None:
+    if (own := own_code(error, RocketMqCode)) is not None:
         code = pb.Code.ValueType(own)
     else:
         code = next(_CODES[kind] for kind in type(error).__mro__ if kind in _CODES)

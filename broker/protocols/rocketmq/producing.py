@@ -1,13 +1,13 @@
 """Sends and recalls messages, and ends transactions."""
 
 from broker.access.rules import PRODUCE, Resource
-from broker.api.half_messages import Decide, Decision
+from broker.api.half_messages import Decide, HalfMessageDecision
 from broker.api.refusal import Refusal
 from broker.protocols.handler import HandlerContext
 from broker.protocols.rocketmq import conversion
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller
-from broker.protocols.rocketmq.errors import OK, Code, refusing
+from broker.protocols.rocketmq.errors import OK, RocketMqCode, refusing
 from broker.protocols.rocketmq.handles import Handles
 from broker.protocols.rocketmq.telemetry import Telemetry
 from broker.service.administration import operations as ops
@@ -19,7 +19,7 @@ from magnetar.scheduled_id import ScheduledId, parse_any_id
 from magnetar.topic import TopicName
 from tenants.policies import RETENTION_FOR_ROCKETMQ
 
-_DECISIONS = {pb.COMMIT: Decision.COMMIT, pb.ROLLBACK: Decision.ROLLBACK}
+_DECISIONS = {pb.COMMIT: HalfMessageDecision.COMMIT, pb.ROLLBACK: HalfMessageDecision.ROLLBACK}
 
 
 class Producing:
@@ -80,7 +80,7 @@ class Producing:
         """Cancel a delayed message. Raises InvalidArgument if it is too late."""
         topic = caller.topic(request.topic)
         message_id, outcome = await self._decide(
-            caller, topic, request.recall_handle, Decision.RECALL
+            caller, topic, request.recall_handle, HalfMessageDecision.RECALL
         )
         if outcome is not ScheduleOutcome.CANCELLED:
             is_known = outcome is ScheduleOutcome.DELIVERED
@@ -99,24 +99,24 @@ class Producing:
             # The checker does not know the outcome yet, and will be asked again.
             await self._broker.permit(caller.principal, PRODUCE, Resource.of(topic))
             return pb.StatusResponse(status=OK)
-        with refusing(Code.INVALID_TRANSACTION_ID):
+        with refusing(RocketMqCode.INVALID_TRANSACTION_ID):
             message_id, outcome = await self._decide(
                 caller, topic, request.transaction_id, decision
             )
         is_rolled_back = outcome is ScheduleOutcome.CANCELLED
         if outcome is ScheduleOutcome.UNKNOWN:
             problem = "was decided some time ago, or does not exist"
-        elif is_rolled_back != (decision is Decision.ROLLBACK):
+        elif is_rolled_back != (decision is HalfMessageDecision.ROLLBACK):
             problem = f"is already {'rolled back' if is_rolled_back else 'committed'}"
         else:
             return pb.StatusResponse(status=OK)
         raise Refusal(
-            Code.INVALID_TRANSACTION_ID,
+            RocketMqCode.INVALID_TRANSACTION_ID,
             f"the {decision} has no effect: half message {message_id} {problem}",
         )
 
     async def _decide(
-        self, caller: Caller, topic: TopicName, handle: str, decision: Decision
+        self, caller: Caller, topic: TopicName, handle: str, decision: HalfMessageDecision
     ) -> tuple[str, ScheduleOutcome]:
         async with self._context.administration.request(
             caller.principal, ops.PUBLISHING, Resource.of(topic), audit=None

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from broker.access.rules import CONSUME
-from broker.protocols.rocketmq.caller import Caller, Group
+from broker.protocols.rocketmq.caller import Caller, GroupSubscription
 from broker.service.gateway.gateway import Gateway
 from broker.service.gateway.values import MAX_MESSAGES, Overloaded
 from broker.topic.rates.byte_budget import ByteBudget
@@ -37,7 +37,7 @@ class _Client:
     seen_s: float
     tenant: str
     """The tenant of its first topic, against whose share its leases count."""
-    groups: dict[Group, _Leases] = field(default_factory=dict)
+    groups: dict[GroupSubscription, _Leases] = field(default_factory=dict)
     count: int = 0
 
 
@@ -59,7 +59,7 @@ class Renewals:
         if (client := self._clients.get(caller.key)) is not None:
             client.caller, client.seen_s = caller, self._clock.monotonic_s()
 
-    def room_for(self, caller: Caller, group: Group) -> int:
+    def room_for(self, caller: Caller, group: GroupSubscription) -> int:
         """Return how many more messages the client may get. Raises Overloaded if none."""
         limit, client = self._limits.max_leases, self._clients.get(caller.key)
         room = min(limit - self.count, limit // CLIENT_SHARE - (client.count if client else 0))
@@ -73,7 +73,9 @@ class Renewals:
             )
         return room
 
-    def add(self, caller: Caller, group: Group, attempt_id: str, ack_ids: Sequence[str]) -> None:
+    def add(
+        self, caller: Caller, group: GroupSubscription, attempt_id: str, ack_ids: Sequence[str]
+    ) -> None:
         """Start renewing the leases of the messages in one response."""
         now_s = self._clock.monotonic_s()
         if (client := self._clients.get(caller.key)) is None:
@@ -90,7 +92,7 @@ class Renewals:
         leases.attempt, leases.of_attempt = hash(attempt_id), ack_ids
         self._count(client, len(leases.received_s) - before)
 
-    def forget(self, caller: Caller, group: Group, ack_ids: Iterable[str]) -> None:
+    def forget(self, caller: Caller, group: GroupSubscription, ack_ids: Iterable[str]) -> None:
         """Stop renewing these leases. Those that were not settled will expire."""
         client = self._clients.get(caller.key)
         if client is None or (leases := client.groups.get(group)) is None:
@@ -105,7 +107,9 @@ class Renewals:
             for leases in client.groups.values():
                 leases.received_s = dict.fromkeys(leases.received_s, -math.inf)
 
-    async def give_back_attempt(self, caller: Caller, group: Group, attempt_id: str) -> None:
+    async def give_back_attempt(
+        self, caller: Caller, group: GroupSubscription, attempt_id: str
+    ) -> None:
         """Return the messages of an attempt that the client repeats, since it got no response."""
         client = self._clients.get(caller.key)
         leases = client and client.groups.get(group)
@@ -130,7 +134,9 @@ class Renewals:
         self.count += change
         self._shares.take(client.tenant, (), change)
 
-    async def _give_back(self, caller: Caller, group: Group, ack_ids: Sequence[str]) -> None:
+    async def _give_back(
+        self, caller: Caller, group: GroupSubscription, ack_ids: Sequence[str]
+    ) -> None:
         self.forget(caller, group, ack_ids)
         with suppress(SubscriptionNotFound):
             async with self._gateway.request(caller.principal, CONSUME, *group) as request:
@@ -153,7 +159,7 @@ class Renewals:
             self._count(client, -client.count)
             del self._clients[client.caller.key]
 
-    async def _renew(self, client: _Client, group: Group) -> None:
+    async def _renew(self, client: _Client, group: GroupSubscription) -> None:
         if (leases := client.groups.get(group)) is None:
             return
         now_s, limits = self._clock.monotonic_s(), self._limits
@@ -166,7 +172,9 @@ class Renewals:
             for at in range(0, len(due), MAX_MESSAGES):
                 await self._extend(client, group, due[at : at + MAX_MESSAGES])
 
-    async def _extend(self, client: _Client, group: Group, ack_ids: Sequence[str]) -> None:
+    async def _extend(
+        self, client: _Client, group: GroupSubscription, ack_ids: Sequence[str]
+    ) -> None:
         """Extend leases. One that has ended fails the request, so find it by bisection."""
         try:
             async with self._gateway.request(client.caller.principal, CONSUME, *group) as request:

@@ -8,7 +8,7 @@ from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller
 from broker.protocols.rocketmq.conversion import SERVED_TYPES
 from broker.protocols.rocketmq.dead_letter_queues import is_dead_letter_queue
-from broker.protocols.rocketmq.errors import OK, Code
+from broker.protocols.rocketmq.errors import OK, RocketMqCode
 from broker.service.broker import Broker
 from magnetar.errors import TopicNotFound
 
@@ -40,7 +40,7 @@ class Routes:
         name = caller.topic(topic)
         if not endpoints.addresses:
             raise Refusal(
-                Code.ILLEGAL_ACCESS_POINT, "the request has no endpoints; give the broker's"
+                RocketMqCode.ILLEGAL_ACCESS_POINT, "the request has no endpoints; give the broker's"
             )
         try:  # clients repeat this call, so it must not create a topic that was deleted
             await self._broker.lookup(caller.principal, name.full, create=False, load=False)

@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError, Message
 from broker.protocols.handler import HandlerContext
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller, authenticate
-from broker.protocols.rocketmq.consuming import Consuming
+from broker.protocols.rocketmq.consuming import ConsumerCalls
 from broker.protocols.rocketmq.errors import OK, status_of
 from broker.protocols.rocketmq.producing import Producing
 from broker.protocols.rocketmq.renewals import Renewals
@@ -59,7 +59,7 @@ class Service:
         self._reads = SoftLimit(CONCURRENT_READS, SLOW_READ_S)
         self._routes = Routes(context.broker)
         self._producing = Producing(context, self.telemetry)
-        self._consuming = Consuming(context, self.renewals)
+        self._consuming = ConsumerCalls(context, self.renewals)
 
     def handlers(self) -> grpc.GenericRpcHandler:
         """Return the gRPC handler for all methods of the service."""

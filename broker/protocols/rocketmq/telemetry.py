@@ -14,7 +14,7 @@ from broker.protocols.grpc_tls import is_encrypted
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import MAX_NAME_CHARACTERS, Caller
 from broker.protocols.rocketmq.conversion import time_of
-from broker.protocols.rocketmq.errors import OK, Code
+from broker.protocols.rocketmq.errors import OK, RocketMqCode
 from broker.service.broker import Broker
 from broker.settings import BrokerSettings
 from magnetar.errors import InvalidArgument, TopicNotFound
@@ -182,7 +182,7 @@ def settings_for(asked: pb.Settings, own: BrokerSettings, *, is_fifo: bool) -> p
         policy.customized_backoff.next.add(seconds=max_delay_s)
     else:
         raise Refusal(
-            Code.UNRECOGNIZED_CLIENT_TYPE,
+            RocketMqCode.UNRECOGNIZED_CLIENT_TYPE,
             f"client type {asked.client_type} is not supported; use a producer, a simple consumer"
             " or a push consumer",
         )

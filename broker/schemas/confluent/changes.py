@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from broker.schemas.confluent.errors import Code, Missing, Refused
+from broker.schemas.confluent.errors import Missing, Refused, RegistryCode
 from broker.schemas.confluent.names import topic_of
 from broker.schemas.confluent.settings import Mode
 from broker.schemas.confluent.subjects import (
@@ -55,12 +55,12 @@ def _chosen(
 ) -> list[Version]:
     what = f"subject {quoted(subject.name)}"
     current = [one for one in check_exists(subject, versions) if not one.stored.deleted]
-    not_soft, soft = Code.SUBJECT_NOT_SOFT_DELETED, Code.SUBJECT_SOFT_DELETED
+    not_soft, soft = RegistryCode.SUBJECT_NOT_SOFT_DELETED, RegistryCode.SUBJECT_SOFT_DELETED
     if number is not None:
         one = pick(current if number == LATEST and current and not permanent else versions, number)
         versions, current = [one], [] if one.stored.deleted else [one]
         what = f"version {one.number} of {what}"
-        not_soft, soft = Code.VERSION_NOT_SOFT_DELETED, Code.VERSION_SOFT_DELETED
+        not_soft, soft = RegistryCode.VERSION_NOT_SOFT_DELETED, RegistryCode.VERSION_SOFT_DELETED
     if permanent and current:
         raise Missing(not_soft, f"{what} is not deleted; first delete it without permanent=true")
     if not permanent and not current:
@@ -75,7 +75,7 @@ async def _check_unreferenced(subjects: Subjects, chosen: list[Version], permane
         is_chosen = one.subject == subject and one.number in numbers
         if not is_chosen and (permanent or not one.stored.deleted):
             raise Refused(
-                Code.REFERENCE_EXISTS,
+                RegistryCode.REFERENCE_EXISTS,
                 f"version {one.number} of subject {quoted(one.subject.name)} refers to"
                 f" {quoted(subject.name)}; delete that version first",
             )
@@ -124,7 +124,7 @@ async def set_mode(
         scan = subjects.scan(lambda name: subject is None or name == subject.name)
         if names := [one.subject.name async for one in scan if not one.stored.deleted]:
             raise Refused(
-                Code.NOT_PERMITTED,
+                RegistryCode.NOT_PERMITTED,
                 f"cannot set the mode to IMPORT: subject {quoted(names[0])} has versions; delete"
                 " them, or use force=true",
             )

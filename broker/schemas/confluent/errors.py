@@ -5,7 +5,7 @@ from enum import IntEnum
 from magnetar.errors import InvalidArgument, ResourceNotFound
 
 
-class Code(IntEnum):
+class RegistryCode(IntEnum):
     """The `error_code` of a response in Confluent's API."""
 
     BAD_REQUEST = 400
@@ -38,7 +38,7 @@ class Code(IntEnum):
 class Refused(InvalidArgument):
     """An invalid or forbidden request, with Confluent's error code."""
 
-    def __init__(self, error_code: Code, message: str) -> None:
+    def __init__(self, error_code: RegistryCode, message: str) -> None:
         super().__init__(message)
         self.error_code = error_code
 
@@ -46,6 +46,6 @@ class Refused(InvalidArgument):
 class Missing(ResourceNotFound):
     """A subject, version, schema or setting that does not exist, with Confluent's error code."""
 
-    def __init__(self, error_code: Code, message: str) -> None:
+    def __init__(self, error_code: RegistryCode, message: str) -> None:
         super().__init__(message)
         self.error_code = error_code

@@ -4,7 +4,7 @@ from contextlib import suppress
 from typing import Final
 
 from broker.access.rules import Resource
-from broker.schemas.confluent.errors import Code, Refused
+from broker.schemas.confluent.errors import Refused, RegistryCode
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidTopicName
 from magnetar.topic import TopicName
@@ -19,12 +19,12 @@ def checked_subject(tenant: str, namespace: str, name: str) -> Subject:
     plain = name.removeprefix(DEFAULT_CONTEXT)
     if plain.startswith(":."):
         raise Refused(
-            Code.INVALID_SUBJECT,
+            RegistryCode.INVALID_SUBJECT,
             f"subject {quoted(name)} has a context, which is not supported; use a namespace",
         )
     if not plain.isprintable() or not 0 < len(plain.encode()) <= MAX_SUBJECT_BYTES:
         raise Refused(
-            Code.INVALID_SUBJECT,
+            RegistryCode.INVALID_SUBJECT,
             f"invalid subject {quoted(name)}; use 1 to {MAX_SUBJECT_BYTES} bytes of printable text",
         )
     return Subject(tenant, namespace, plain)

@@ -7,7 +7,7 @@ from typing import Final
 from broker.access.rules import REGISTER_SCHEMA, UPLOAD_SCHEMA
 from broker.schemas.confluent import protobuf_files
 from broker.schemas.confluent.conversion import CONFLUENT_TYPES, Submitted, identified
-from broker.schemas.confluent.errors import Code, Missing, Refused
+from broker.schemas.confluent.errors import Missing, Refused, RegistryCode
 from broker.schemas.confluent.names import resource_of, topic_of
 from broker.schemas.confluent.settings import Mode, mode_in_effect
 from broker.schemas.confluent.subjects import (
@@ -53,7 +53,7 @@ class Registrar:
             history = self._with(history, version, schema, MAX_ID)
             if schema_id is not None and not await subjects.ids.bind(schema_id, schema):
                 raise Refused(
-                    Code.NOT_PERMITTED,
+                    RegistryCode.NOT_PERMITTED,
                     f"the id {schema_id} belongs to another schema, and ids are never reused;"
                     " import into another namespace",
                 )
@@ -88,7 +88,9 @@ class Registrar:
                 v for v in await versions_in(self._subject, history) if not v.stored.deleted
             ]
             if not versions and number != LATEST:
-                raise Missing(Code.VERSION_NOT_FOUND, f"{self._name} has no version {number}")
+                raise Missing(
+                    RegistryCode.VERSION_NOT_FOUND, f"{self._name} has no version {number}"
+                )
             current = (pick(versions, number).stored,) if versions else current[-1:]
         elif await self._known(history, schema, None, None):
             return ""
@@ -137,7 +139,7 @@ class Registrar:
             raise read_only(subject, mode)
         elif schema_id is not None or index != following:
             raise Refused(
-                Code.NOT_PERMITTED,
+                RegistryCode.NOT_PERMITTED,
                 f"{self._name} is in mode {mode}; send no id or version, or set the mode to IMPORT",
             )
         else:
@@ -157,7 +159,7 @@ class Registrar:
             problem = f"had a version {index + 1}, which messages may name; send no version"
         else:
             return
-        raise Refused(Code.NOT_PERMITTED, f"{self._name} {problem}")
+        raise Refused(RegistryCode.NOT_PERMITTED, f"{self._name} {problem}")
 
     async def _check_auto_update(self) -> None:
         policies = await self._subjects.policies(self._subject)
@@ -166,7 +168,7 @@ class Registrar:
         resource = resource_of(self._subject)
         if self._is_producer or not await self._subjects.allows(UPLOAD_SCHEMA, resource):
             raise Refused(
-                Code.NOT_PERMITTED,
+                RegistryCode.NOT_PERMITTED,
                 f"{self._name} lacks this schema, and clients may not add one (policy"
                 " schema_auto_update); ask an administrator of the tenant to register it",
             )

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final
 
-from broker.schemas.confluent.errors import Code, Refused
+from broker.schemas.confluent.errors import Refused, RegistryCode
 from magnetar.abridge import quoted
 from tenants.policies import SchemaCompatibility
 
@@ -29,7 +29,7 @@ class Mode(StrEnum):
 def parse_level(name: object) -> SchemaCompatibility:
     if not isinstance(name, str) or name.upper() not in _LEVELS:
         raise Refused(
-            Code.INVALID_COMPATIBILITY,
+            RegistryCode.INVALID_COMPATIBILITY,
             f"invalid compatibility {quoted(name)}; use one of {', '.join(_LEVELS)}",
         )
     return _LEVELS[name.upper()]
@@ -43,7 +43,7 @@ def level_name(level: SchemaCompatibility) -> str:
 def parse_mode(name: object) -> Mode:
     if not isinstance(name, str) or name.upper() not in Mode.__members__:
         raise Refused(
-            Code.INVALID_MODE, f"invalid mode {quoted(name)}; use one of {', '.join(Mode)}"
+            RegistryCode.INVALID_MODE, f"invalid mode {quoted(name)}; use one of {', '.join(Mode)}"
         )
     return Mode[name.upper()]
 

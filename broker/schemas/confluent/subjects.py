@@ -15,7 +15,7 @@ from broker.schemas.confluent.conversion import (
     identified,
     of_native,
 )
-from broker.schemas.confluent.errors import Code, Missing, Refused
+from broker.schemas.confluent.errors import Missing, Refused, RegistryCode
 from broker.schemas.confluent.names import checked_subject, resource_of, topic_of
 from broker.schemas.confluent.settings import DEFAULT_LEVEL, POLICY, Mode, mode_in_effect
 from broker.schemas.registry import SchemaRegistry
@@ -113,7 +113,9 @@ async def versions_in(subject: Subject, history: SchemaHistory) -> list[Version]
 
 def check_exists(subject: Subject, versions: list[Version]) -> list[Version]:
     if not versions:
-        raise Missing(Code.SUBJECT_NOT_FOUND, f"subject {quoted(subject.name)} does not exist")
+        raise Missing(
+            RegistryCode.SUBJECT_NOT_FOUND, f"subject {quoted(subject.name)} does not exist"
+        )
     return versions
 
 
@@ -123,7 +125,7 @@ def pick(versions: list[Version], number: int) -> Version:
         if number in (LATEST, one.number):
             return one
     name = quoted(versions[0].subject.name)
-    raise Missing(Code.VERSION_NOT_FOUND, f"subject {name} has no version {number}")
+    raise Missing(RegistryCode.VERSION_NOT_FOUND, f"subject {name} has no version {number}")
 
 
 class Subjects:
@@ -265,7 +267,9 @@ class Subjects:
         for one in reversed(versions):
             if one.matches(schema):
                 return one
-        raise Missing(Code.SCHEMA_NOT_FOUND, f"subject {quoted(subject.name)} lacks this schema")
+        raise Missing(
+            RegistryCode.SCHEMA_NOT_FOUND, f"subject {quoted(subject.name)} lacks this schema"
+        )
 
     async def policies(self, subject: Subject | None) -> dict[str, object]:
         """Return the policies that are set for a subject, at any level."""
@@ -304,8 +308,12 @@ class Subjects:
 
 def read_only(subject: Subject | None, mode: Mode) -> Refused:
     what = "the namespace" if subject is None else f"subject {quoted(subject.name)}"
-    return Refused(Code.NOT_PERMITTED, f"{what} is in mode {mode}; set the mode to READWRITE")
+    return Refused(
+        RegistryCode.NOT_PERMITTED, f"{what} is in mode {mode}; set the mode to READWRITE"
+    )
 
 
 def _no_such_id(schema_id: int) -> NoReturn:
-    raise Missing(Code.SCHEMA_NOT_FOUND, f"the namespace has no schema with the id {schema_id}")
+    raise Missing(
+        RegistryCode.SCHEMA_NOT_FOUND, f"the namespace has no schema with the id {schema_id}"
+    )

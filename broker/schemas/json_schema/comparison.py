@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from broker.schemas.json_schema import scalars
-from broker.schemas.json_schema.rules import Document, Members, Rule, Rules, Schema
+from broker.schemas.json_schema.rules import Constraint, Document, Members, Rules, Schema
 from broker.schemas.json_schema.scalars import LOWER, UPPER, strictness
 from broker.schemas.json_schema.written import Writers, Written, first_unevaluated, item_of
 from broker.schemas.language import Steps, at_field
@@ -59,11 +59,11 @@ class _Comparison:
         self._writers, self._rules, self._steps = writers, writers.rules, writers.rules.steps
         self._satisfies = writers.checker.satisfies
         self._depth = 0
-        self._open: dict[tuple[Rule, Written], int] = {}
-        self._assumed: set[tuple[Rule, Written]] = set()
-        self._proved: dict[tuple[Rule, Written], None] = {}
-        self._failed: dict[tuple[Rule, Written], Problem] = {}
-        self._checks: dict[str, Callable[[Rule, Written], Problem | None]] = {
+        self._open: dict[tuple[Constraint, Written], int] = {}
+        self._assumed: set[tuple[Constraint, Written]] = set()
+        self._proved: dict[tuple[Constraint, Written], None] = {}
+        self._failed: dict[tuple[Constraint, Written], Problem] = {}
+        self._checks: dict[str, Callable[[Constraint, Written], Problem | None]] = {
             "type": self._type,
             "enum": self._enum,
             "anyOf": self._any_of,
@@ -94,7 +94,7 @@ class _Comparison:
         self._depth -= 1
         return found and found._replace(path=(name, *found.path))
 
-    def _once(self, rule: Rule, written: Written) -> Problem | None:
+    def _once(self, rule: Constraint, written: Written) -> Problem | None:
         self._steps.take()
         if (pair := (rule, written)) in self._proved or pair in self._failed:
             return self._failed.get(pair)
@@ -115,7 +115,7 @@ class _Comparison:
         self._failed[pair] = found
         return found
 
-    def _divided(self, rule: Rule, written: Written, problem: Problem) -> Problem | None:
+    def _divided(self, rule: Constraint, written: Written, problem: Problem) -> Problem | None:
         parts: Iterable[Written] = ()
         if written.choices:
             parts = written.split(self._closest_choice(rule, written, problem))
@@ -126,20 +126,20 @@ class _Comparison:
                 return found
         return None
 
-    def _closest_choice(self, rule: Rule, written: Written, problem: Problem) -> Rule:
+    def _closest_choice(self, rule: Constraint, written: Written, problem: Problem) -> Constraint:
         if len(written.choices) == 1:
             return written.choices[0]
         self._steps.take(len(written.choices) // 5)
         wanted, field = self._writers.mentions(rule), problem.path[:1]
 
-        def distance(choice: Rule) -> tuple[bool, bool, int]:
+        def distance(choice: Constraint) -> tuple[bool, bool, int]:
             names = self._writers.mentions(choice)
             is_twin = rule.keyword == choice.keyword == "if" and rule.value[0] == choice.value[0]
             return not is_twin, names.isdisjoint(field), len(names ^ wanted)
 
         return min(written.choices, key=distance)
 
-    def _whole(self, rule: Rule, written: Written) -> Problem | None:
+    def _whole(self, rule: Constraint, written: Written) -> Problem | None:
         if (check := self._checks.get(rule.keyword)) is None:
             return None if self._is_implied(rule, written) else _violation(rule)
         if written.values is None or len(rule.kinds) > 1:
@@ -163,7 +163,7 @@ class _Comparison:
         kind = rules.rule("type", frozenset({scalars.kind_of(value)}))
         return self._writers.of((kind, *shape), is_tidy=False)
 
-    def _is_implied(self, rule: Rule, written: Written) -> bool:
+    def _is_implied(self, rule: Constraint, written: Written) -> bool:
         if written.values is not None:
             return all(self._satisfies(one, rule) for one in written.values.values())
         if rule.keyword in LOWER or rule.keyword in UPPER:
@@ -174,7 +174,7 @@ class _Comparison:
             return any(self._writers.checker.is_multiple(one, rule.value) for one in steps)
         return rule.keyword == "uniqueItems" and written.limit("maxItems")[0] <= 1
 
-    def _type(self, rule: Rule, written: Written) -> Problem | None:
+    def _type(self, rule: Constraint, written: Written) -> Problem | None:
         if not (others := written.kinds - rule.value):
             return None
         if not rule.value:
@@ -182,7 +182,7 @@ class _Comparison:
         text = f"is written as {max(others)}, which the reader does not accept"
         return Problem(text, is_of_type=True)
 
-    def _enum(self, rule: Rule, written: Written) -> Problem | None:
+    def _enum(self, rule: Constraint, written: Written) -> Problem | None:
         if written.values is None:
             return Problem("is read as an enum, but not written as one")
         self._steps.take(len(written.values) // 50)
@@ -190,7 +190,7 @@ class _Comparison:
             return Problem(f"may be {min(others)[:100]}, which the reader's enum lacks")
         return None
 
-    def _any_of(self, rule: Rule, written: Written) -> Problem | None:
+    def _any_of(self, rule: Constraint, written: Written) -> Problem | None:
         self._steps.take(len(rule.value) // 20)
         if written.choices and len(written.kinds) > 1 and len(rule.value) > 2:
             return _unchecked("anyOf")  # the caller goes on with each of the writer's branches
@@ -214,7 +214,7 @@ class _Comparison:
         self._steps.take(len(written.tags) // 10)
         return False
 
-    def _condition(self, rule: Rule, written: Written) -> Problem | None:
+    def _condition(self, rule: Constraint, written: Written) -> Problem | None:
         condition, then, otherwise = rule.value
         if (found := self.problem(then, written)) and not self._avoids(condition, written):
             return found
@@ -227,7 +227,7 @@ class _Comparison:
     def _avoids(self, schema: Schema, written: Written) -> bool:
         return not self.problem((self._rules.none_of(schema),), written)
 
-    def _none_of(self, rule: Rule, written: Written) -> Problem | None:
+    def _none_of(self, rule: Constraint, written: Written) -> Problem | None:
         self._steps.take(len(rule.value) // 20)
         for schema in rule.value:
             if schema in written.excluded or self._differ_in_tag(schema, written):
@@ -249,7 +249,7 @@ class _Comparison:
             self._fits(one, forbidden) or self._fits(one, written) for one in written.excluded
         )
 
-    def _breaks(self, rule: Rule, written: Written) -> bool:
+    def _breaks(self, rule: Constraint, written: Written) -> bool:
         """Return True if no value satisfies a rule."""
         self._steps.take()
         keyword = rule.keyword
@@ -275,7 +275,9 @@ class _Comparison:
             for schema, part in self._certain_parts(rule, written)
         )
 
-    def _certain_parts(self, rule: Rule, written: Written) -> Iterator[tuple[Schema, Written]]:
+    def _certain_parts(
+        self, rule: Constraint, written: Written
+    ) -> Iterator[tuple[Schema, Written]]:
         """Return the parts that every value has, each with the schema that a rule applies."""
         if rule.keyword == "properties":
             self._steps.take(len(written.required) // 5)
@@ -287,13 +289,13 @@ class _Comparison:
             for index in range(min(count, int(-written.limit("minItems")[0]))):
                 yield item_of(rule, index), written.item(index)
 
-    def _required(self, rule: Rule, written: Written) -> Problem | None:
+    def _required(self, rule: Constraint, written: Written) -> Problem | None:
         self._steps.take(len(rule.value) // 50)
         if missing := rule.value - written.required:
             return Problem("is required, but not always written", (min(missing),))
         return None
 
-    def _properties(self, rule: Rule, written: Written) -> Problem | None:
+    def _properties(self, rule: Constraint, written: Written) -> Problem | None:
         members: Members = rule.value
         names = self._writers.named(rule) | written.names
         self._steps.take(len(names) // 2)
@@ -310,7 +312,7 @@ class _Comparison:
             pairs += [(schema, others[key]) for key in sources]
         return _first(self._inside("*", schema, values) for schema, values in pairs)
 
-    def _property_names(self, rule: Rule, written: Written) -> Problem | None:
+    def _property_names(self, rule: Constraint, written: Written) -> Problem | None:
         declared = (name for name in written.names if written.property(name).kinds)
         names: list[Schema] = [(self._rules.one_value(name),) for name in declared]
         if written.others():
@@ -320,7 +322,7 @@ class _Comparison:
             return Problem("may violate the reader's propertyNames")
         return None
 
-    def _unevaluated_properties(self, rule: Rule, written: Written) -> Problem | None:
+    def _unevaluated_properties(self, rule: Constraint, written: Written) -> Problem | None:
         beside, rest = rule.value
         named: dict[str, Schema] = {}
         patterns: dict[str, Schema] = {}
@@ -349,7 +351,7 @@ class _Comparison:
         members = Members(tuple((name, ()) for name in written.names), (), rest)
         return written.narrowed(self._rules.rule("properties", members, ["object"]))
 
-    def _certain_rules(self, schema: Schema, written: Written) -> Iterator[Rule]:
+    def _certain_rules(self, schema: Schema, written: Written) -> Iterator[Constraint]:
         """Return a schema's rules, and those of the branches that all values fit."""
         for rule in self._rules.flat(schema):
             yield rule
@@ -359,7 +361,7 @@ class _Comparison:
                     if not self.problem(branch, written):
                         yield from self._certain_rules(branch, written)
 
-    def _items(self, rule: Rule, written: Written) -> Problem | None:
+    def _items(self, rule: Constraint, written: Written) -> Problem | None:
         length = max(len(rule.value[0]), written.tuple_length)
         self._steps.take(length // 2)
         for index in range(int(min(length + 1, written.limit("maxItems")[0]))):
@@ -368,7 +370,7 @@ class _Comparison:
                 return found
         return None
 
-    def _unevaluated_items(self, rule: Rule, written: Written) -> Problem | None:
+    def _unevaluated_items(self, rule: Constraint, written: Written) -> Problem | None:
         beside, rest = rule.value
         if (start := first_unevaluated(beside)) is None:
             return _unchecked(rule.keyword)
@@ -376,7 +378,7 @@ class _Comparison:
             return None
         return self._items(self._rules.rule("items", (((),) * start, rest), ["array"]), written)
 
-    def _contains(self, rule: Rule, written: Written) -> Problem | None:
+    def _contains(self, rule: Constraint, written: Written) -> Problem | None:
         schema, least, most = rule.value
         is_capped = most is None or written.limit("maxItems")[0] <= most
         for one in written.all("contains"):
@@ -392,7 +394,7 @@ class _Comparison:
         return Problem("may violate the reader's contains")
 
 
-def _violation(rule: Rule) -> Problem:
+def _violation(rule: Constraint) -> Problem:
     if rule.keyword in LOWER or rule.keyword in UPPER:
         bound, is_exclusive = rule.value
         name = f"exclusive{rule.keyword.title()}" if is_exclusive else rule.keyword

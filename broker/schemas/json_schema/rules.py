@@ -38,7 +38,7 @@ class Document(Protocol):
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Rule:
+class Constraint:
     """One constraint. Values whose kind is not among `kinds` satisfy it."""
 
     keyword: str
@@ -46,7 +46,7 @@ class Rule:
     kinds: frozenset[str]
 
 
-type Schema = tuple[Rule, ...]
+type Schema = tuple[Constraint, ...]
 """Rules that must all hold."""
 
 
@@ -64,20 +64,20 @@ class Rules:
     def __init__(self, steps: Steps) -> None:
         self.steps = steps
         self.targets: dict[Hashable, Schema] = {}
-        self._known: dict[tuple[str, Hashable], Rule] = {}
+        self._known: dict[tuple[str, Hashable], Constraint] = {}
         self.nothing: Schema = (self.rule("type", frozenset()),)
 
-    def rule(self, keyword: str, value: Hashable, kinds: Iterable[str] = KINDS) -> Rule:
+    def rule(self, keyword: str, value: Hashable, kinds: Iterable[str] = KINDS) -> Constraint:
         """Return the one object for a rule."""
         if (found := self._known.get((keyword, value))) is None:
-            found = self._known[keyword, value] = Rule(keyword, value, frozenset(kinds))
+            found = self._known[keyword, value] = Constraint(keyword, value, frozenset(kinds))
         return found
 
-    def none_of(self, *schemas: Schema) -> Rule:
+    def none_of(self, *schemas: Schema) -> Constraint:
         """Return the rule that a value fits none of the schemas."""
         return self.rule("not", schemas)
 
-    def one_value(self, value: Any) -> Rule:
+    def one_value(self, value: Any) -> Constraint:
         """Return the rule that allows only this value."""
         return self.rule("enum", frozenset({canonical(value)}))
 
@@ -100,7 +100,7 @@ class Rules:
             self.targets |= {one.key(name): target for name, target in one.targets.items()}
         return reads.targets["#"], writes.targets["#"]
 
-    def flat(self, schema: Iterable[Rule]) -> Schema:
+    def flat(self, schema: Iterable[Constraint]) -> Schema:
         """Return the rules together with those that they refer to."""
         found = list(dict.fromkeys(schema))
         seen = set(found)
@@ -171,7 +171,7 @@ class _Translation:
         found = (*(rule for part in parts for rule in part), *beside)
         return tuple(dict.fromkeys((*found, *self._unevaluated(given, found))))
 
-    def _values(self, given: dict[str, Any]) -> Iterator[Rule]:
+    def _values(self, given: dict[str, Any]) -> Iterator[Constraint]:
         if (kinds := given.get("type", "any")) != "any":
             kinds = frozenset([kinds] if isinstance(kinds, str) else kinds)
             yield self._rule("type", kinds | NUMBERS if "number" in kinds else kinds)
@@ -186,7 +186,7 @@ class _Translation:
         if given.get("format") in _FORMATS:
             yield self._rule("format", given["format"], ["string"])
 
-    def _bounds(self, given: dict[str, Any]) -> Iterator[Rule]:
+    def _bounds(self, given: dict[str, Any]) -> Iterator[Constraint]:
         for key in ("minimum", "maximum"):
             exclusive = given.get(f"exclusive{key.title()}", False)
             if key in given:
@@ -200,7 +200,7 @@ class _Translation:
         if step := given.get("multipleOf", given.get("divisibleBy")):
             yield self._rule("multipleOf", step, NUMBERS)
 
-    def _object(self, given: dict[str, Any]) -> Iterator[Rule]:
+    def _object(self, given: dict[str, Any]) -> Iterator[Constraint]:
         named = given.get("properties", {})
         required = set(given.get("required", ()))
         self._rules.steps.take(len(required) // 50)
@@ -229,7 +229,7 @@ class _Translation:
     def _each(self, schemas: dict[str, Any]) -> tuple[tuple[str, Schema], ...]:
         return tuple((name, self._schema(schemas[name])) for name in sorted(schemas))
 
-    def _array(self, given: dict[str, Any]) -> Iterator[Rule]:
+    def _array(self, given: dict[str, Any]) -> Iterator[Constraint]:
         first, rest = given.get("prefixItems", ()), given.get("items")
         if isinstance(rest, list):
             first, rest = rest, given.get("additionalItems")
@@ -242,7 +242,7 @@ class _Translation:
             counts = given.get("minContains", 1), given.get("maxContains")
             yield self._rule("contains", (self._schema(given["contains"]), *counts), ["array"])
 
-    def _combinations(self, given: dict[str, Any]) -> Iterator[Rule]:
+    def _combinations(self, given: dict[str, Any]) -> Iterator[Constraint]:
         for name in (given[key] for key in ("$ref", "$recursiveRef") if key in given):
             self._pending.append(name)
             self.users[name].add(self._current)
@@ -268,7 +268,7 @@ class _Translation:
                 self._rules.steps.take(len(text := canonical(self._source.document)) // 200)
                 yield self._rule("unknown", (key, canonical(given[key]), text))
 
-    def _one_of(self, branches: list[Schema]) -> Rule:
+    def _one_of(self, branches: list[Schema]) -> Constraint:
         self._rules.steps.take(len(branches) ** 2 // 200)
         alone = (
             (*one, self._rules.none_of(*branches[:index], *branches[index + 1 :]))
@@ -276,7 +276,7 @@ class _Translation:
         )
         return self._rule("anyOf", tuple(alone))
 
-    def _unevaluated(self, given: dict[str, Any], beside: Schema) -> Iterator[Rule]:
+    def _unevaluated(self, given: dict[str, Any], beside: Schema) -> Iterator[Constraint]:
         for key, kind in (("unevaluatedProperties", "object"), ("unevaluatedItems", "array")):
             if key in given:
                 yield self._rule(key, (beside, self._schema(given[key])), [kind])

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import re2
 
-from broker.schemas.json_schema.rules import SIZES, Rule
+from broker.schemas.json_schema.rules import SIZES, Constraint
 from broker.schemas.language import Steps
 
 LOWER: Final = frozenset({"minimum", *(f"min{size}" for size in SIZES)})
@@ -33,7 +33,7 @@ def kind_of(value: Any) -> str:
     return _KIND_OF_TYPE[type(value)]
 
 
-def limit_of(rule: Rule) -> Limit:
+def limit_of(rule: Constraint) -> Limit:
     """Return the limit of a rule in `LOWER` or `UPPER`."""
     bound, is_exclusive = rule.value
     return -bound if rule.keyword in LOWER else bound, is_exclusive
@@ -56,7 +56,7 @@ class Checker:
         self._steps = steps
         self._patterns: dict[str, Any] = {}
 
-    def satisfies(self, value: Any, rule: Rule) -> bool | None:
+    def satisfies(self, value: Any, rule: Constraint) -> bool | None:
         """Return whether a value satisfies a bound, a step or a pattern, or None if unknown."""
         self._steps.take()
         if kind_of(value) not in rule.kinds:

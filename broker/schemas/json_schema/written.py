@@ -7,7 +7,7 @@ from functools import cached_property
 from typing import Any, Final
 
 from broker.schemas.json_schema import scalars
-from broker.schemas.json_schema.rules import KINDS, Members, Rule, Rules, Schema
+from broker.schemas.json_schema.rules import KINDS, Constraint, Members, Rules, Schema
 from broker.schemas.json_schema.scalars import LOWER, UNLIMITED, UPPER, Limit, strictness
 
 ANY_NAME: Final = None
@@ -19,12 +19,15 @@ class Writers:
 
     def __init__(self, rules: Rules) -> None:
         self.rules, self.checker = rules, scalars.Checker(rules.steps)
-        self._known: dict[tuple[Schema, frozenset[Rule], bool], Written] = {}
-        self._mentions: dict[Rule, frozenset[str | None]] = {}
-        self._names: dict[Rule, dict[str, Schema]] = {}
+        self._known: dict[tuple[Schema, frozenset[Constraint], bool], Written] = {}
+        self._mentions: dict[Constraint, frozenset[str | None]] = {}
+        self._names: dict[Constraint, dict[str, Schema]] = {}
 
     def of(
-        self, schema: Iterable[Rule], is_tidy: bool, decided: frozenset[Rule] = frozenset()
+        self,
+        schema: Iterable[Constraint],
+        is_tidy: bool,
+        decided: frozenset[Constraint] = frozenset(),
     ) -> Written:
         """Return the values that satisfy a schema."""
         if (key := (tuple(schema), decided, is_tidy)) not in self._known:
@@ -32,13 +35,13 @@ class Writers:
             self._known[key] = Written(self, self.rules.flat(key[0]), decided, is_tidy)
         return self._known[key]
 
-    def named(self, rule: Rule) -> dict[str, Schema]:
+    def named(self, rule: Constraint) -> dict[str, Schema]:
         """Return the properties that a rule `properties` declares."""
         if rule not in self._names:
             self._names[rule] = dict(rule.value.named or ())
         return self._names[rule]
 
-    def member(self, rule: Rule, name: str, if_unsure: bool) -> list[Schema]:
+    def member(self, rule: Constraint, name: str, if_unsure: bool) -> list[Schema]:
         """Return the schemas that a rule `properties` applies to a property."""
         members: Members = rule.value
         tried = [(self.checker.matches(pattern, name), one) for pattern, one in members.patterns]
@@ -48,14 +51,14 @@ class Writers:
         is_other = not any(hit or (hit is None and not if_unsure) for hit, _ in tried)
         return [*found, members.rest] if is_other and members.rest is not None else found
 
-    def branches(self, choice: Rule) -> tuple[Schema, ...]:
+    def branches(self, choice: Constraint) -> tuple[Schema, ...]:
         """Return the alternatives of a rule `anyOf` or `if`."""
         if choice.keyword == "anyOf":
             return tuple(choice.value)
         condition, then, otherwise = choice.value
         return (*condition, *then), (self.rules.none_of(condition), *otherwise)
 
-    def mentions(self, rule: Rule) -> frozenset[str | None]:
+    def mentions(self, rule: Constraint) -> frozenset[str | None]:
         """Return the names of the properties that a rule or its branches may declare."""
         if rule not in self._mentions:
             found: set[str | None] = set()
@@ -70,7 +73,7 @@ class Writers:
             self._mentions[rule] = frozenset(found)
         return self._mentions[rule]
 
-    def _own_names(self, rule: Rule) -> Iterable[str | None]:
+    def _own_names(self, rule: Constraint) -> Iterable[str | None]:
         match rule.keyword:
             case "required" | "written":
                 return frozenset(rule.value)
@@ -90,22 +93,22 @@ class Written:
     """
 
     def __init__(
-        self, writers: Writers, rules: Schema, decided: frozenset[Rule], is_tidy: bool
+        self, writers: Writers, rules: Schema, decided: frozenset[Constraint], is_tidy: bool
     ) -> None:
         self._writers, self._decided, self._steps = writers, decided, writers.rules.steps
         self.rules, self.is_tidy = rules, is_tidy
-        self._by_keyword: dict[str, list[Rule]] = {}
+        self._by_keyword: dict[str, list[Constraint]] = {}
         for rule in rules:
             self._by_keyword.setdefault(rule.keyword, []).append(rule)
         self.choices = [one for one in self.all("anyOf", "if") if one not in decided]
         self.known = frozenset(rules)
         self._properties: dict[str, Written] = {}
 
-    def all(self, *keywords: str) -> list[Rule]:
+    def all(self, *keywords: str) -> list[Constraint]:
         """Return the rules with these keywords."""
         return [rule for keyword in keywords for rule in self._by_keyword.get(keyword, ())]
 
-    def narrowed(self, *rules: Rule) -> Written:
+    def narrowed(self, *rules: Constraint) -> Written:
         """Return the values that also satisfy `rules`."""
         return self._writers.of((*self.rules, *rules), self.is_tidy, self._decided)
 
@@ -113,7 +116,7 @@ class Written:
         """Return the values that also fit a schema of the reader, which declares nothing."""
         return self._writers.of((*self.rules, *schema), False, self._decided)
 
-    def split(self, choice: Rule) -> Iterator[Written]:
+    def split(self, choice: Constraint) -> Iterator[Written]:
         """Return the values of each branch of one of `choices`."""
         decided = self._decided | {choice}
         for branch in self._writers.branches(choice):
@@ -277,7 +280,7 @@ class Written:
         return {name: frozenset(values) for name, values in listed.items() if values is not None}
 
 
-def item_of(rule: Rule, index: int) -> Schema:
+def item_of(rule: Constraint, index: int) -> Schema:
     """Return the schema that a rule `items` applies to an item."""
     first, rest = rule.value
     return tuple(first[index] if index < len(first) else rest or ())

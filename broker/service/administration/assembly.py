@@ -64,7 +64,7 @@ from broker.service.administration.sites.operations import Clusters
 from broker.service.administration.sites.sharing_rights import SharingRights
 from broker.service.administration.subscriptions.backlogs import BacklogListing
 from broker.service.administration.subscriptions.patterns import Patterns
-from broker.service.administration.subscriptions.subscribing import Subscribing
+from broker.service.administration.subscriptions.subscribing import PartitionSubscribing
 from broker.service.administration.tenants.limits import AdministeredLimits
 from broker.service.administration.tenants.namespace_creation import NamespaceCreation
 from broker.service.administration.tenants.namespace_deletion import NamespaceDeletion
@@ -76,7 +76,7 @@ from broker.service.administration.topics.placement import Placement
 from broker.service.administration.topics.routed import RoutedAdministration
 from broker.service.administration.trace.routed import RoutedTrace
 from broker.service.administration.transactions.half_messages import RoutedHalfMessages
-from broker.service.administration.transactions.routed import Transactions
+from broker.service.administration.transactions.routed import RoutedTransactions
 from broker.service.broker import Broker
 from broker.service.restoring.runner import TopicRestores
 from magnetar.runtime.clock import Clock
@@ -116,7 +116,7 @@ def administration_of(
     routing = Routing(broker, here, peer, clock, catalog.partitions_of)
     broker.parts.other_partitions.cancel_older = RoutedKeys(routing).cancel_older
     operations = PartitionedOperations(broker, store, routing)
-    subscribing = Subscribing(operations, broker.topic_subscriptions)
+    subscribing = PartitionSubscribing(operations, broker.topic_subscriptions)
     resizing = Resizing(broker, store, routing, operations, subscribing)
     automatic = AutomaticResizing(broker, routing, resizing)
     broker.balancer.leader.resize = automatic.make
@@ -261,7 +261,7 @@ def administration_of(
             broker, routing, ShareAdministration(broker.shares, topics.subscriptions)
         ),
         group_listing=groups,
-        transactions=Transactions(broker, routing),
+        transactions=RoutedTransactions(broker, routing),
         exchanges=exchanges,
         queue_view=QueueView(broker.exchanges, routing),
         queue_lists=queues,

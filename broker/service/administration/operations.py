@@ -46,7 +46,7 @@ from broker.service.administration.queues.exchanges import Exchanges
 from broker.service.administration.queues.lists import QueueLists
 from broker.service.administration.queues.view import QueueView
 from broker.service.administration.resources.operations import Resources
-from broker.service.administration.schedule.routed import Schedule
+from broker.service.administration.schedule.routed import RoutedSchedule
 from broker.service.administration.schemas.operations import Schemas
 from broker.service.administration.schemas.subjects import SchemaSubjects
 from broker.service.administration.search.topic_search import TopicSearch
@@ -65,7 +65,7 @@ from broker.service.administration.topics.placement import Placement
 from broker.service.administration.topics.routed import Messages, Topics
 from broker.service.administration.trace.routed import RoutedTrace
 from broker.service.administration.transactions.half_messages import RoutedHalfMessages
-from broker.service.administration.transactions.routed import Transactions
+from broker.service.administration.transactions.routed import RoutedTransactions
 from magnetar.runtime.clock import Clock
 
 __all__ = [
@@ -106,15 +106,15 @@ __all__ = [
     "QueueView",
     "Resources",
     "Roles",
+    "RoutedSchedule",
     "RoutedTrace",
-    "Schedule",
+    "RoutedTransactions",
     "SchemaSubjects",
     "Schemas",
     "Subscriptions",
     "Tenants",
     "TopicSearch",
     "Topics",
-    "Transactions",
     "Users",
     "operation_of",
     "require",
@@ -171,7 +171,7 @@ class AdministrationApi:
     backlogs: BacklogListing
     messages: Messages
     dead_letters: DeadLetters
-    schedule: Schedule
+    schedule: RoutedSchedule
     search: TopicSearch
     trace: RoutedTrace
     schemas: Schemas
@@ -186,7 +186,7 @@ class AdministrationApi:
     devices: Devices
     groups: ConsumerGroups
     group_listing: GroupListing
-    transactions: Transactions
+    transactions: RoutedTransactions
     exchanges: Exchanges
     queue_view: QueueView
     queue_lists: QueueLists

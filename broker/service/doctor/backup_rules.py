@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from broker.service.doctor.findings import WARNING, Code, magnetar, short_name
+from broker.service.doctor.findings import WARNING, FindingCode, magnetar, short_name
 from magnetar.admin.inspection_values import Finding
 from magnetar.quantity import duration
 from metadata.backups import BackupsRecord, BackupState
@@ -22,7 +22,7 @@ def of_backups(record: BackupsRecord, now_ms: int) -> Iterator[Finding]:
             retrying = latest.error and f", and is retrying: {latest.error}"
             yield Finding(
                 WARNING,
-                Code.BACKUP_SLOW,
+                FindingCode.BACKUP_SLOW,
                 f"{name} has been running for {duration(age_ms / 1000)}{retrying}",
                 "no ledger or object is deleted until it ends",
                 "wait if the bookies have room, or run `magnetar backup cancel`; the next backup"
@@ -33,7 +33,7 @@ def of_backups(record: BackupsRecord, now_ms: int) -> Iterator[Finding]:
         if (complete := record.complete) is not None or age_ms < TRIAL_MS:
             yield Finding(
                 WARNING,
-                Code.BACKUP_FAILED,
+                FindingCode.BACKUP_FAILED,
                 f"{name} failed: {latest.error}",
                 "no complete backup is known"
                 if complete is None
@@ -45,7 +45,7 @@ def of_backups(record: BackupsRecord, now_ms: int) -> Iterator[Finding]:
     elif latest.error:
         yield Finding(
             WARNING,
-            Code.BACKUP_FAILED,
+            FindingCode.BACKUP_FAILED,
             f"{name} is complete, but {latest.error}",
             "a restore lacks their messages" if latest.lost_ledgers else "the store keeps growing",
             "remove the cause, and back up again",
@@ -66,7 +66,7 @@ def expiry_suspended(*, namespace: str = "", topic: str = "") -> Finding:
         command = magnetar(resume, namespace=namespace)
     return Finding(
         severity=WARNING,
-        code=Code.EXPIRY_SUSPENDED,
+        code=FindingCode.EXPIRY_SUSPENDED,
         problem=f"expiry is suspended for {scope}",
         effect="not even acknowledged messages are deleted, so the disks fill up",
         remedy="read the old messages or lengthen their retention, and then resume expiry",

@@ -8,7 +8,7 @@ from broker.service.doctor import hold_rules
 from broker.service.doctor.findings import (
     LAGGING_S,
     WARNING,
-    Code,
+    FindingCode,
     counted,
     magnetar,
     short_name,
@@ -62,20 +62,20 @@ def of_device(device: Device, now_ms: int) -> Iterator[Finding]:
     yield from found
     connection = device.connection
     since_ms = 0 if connection is None else connection.awaiting_acknowledgement_since_ms
-    if any(one.code != Code.MESSAGES_DROPPED for one in found):
+    if any(one.code != FindingCode.MESSAGES_DROPPED for one in found):
         return
     if not is_suspect(summary.backlog_messages, since_ms, now_ms):
         return
     who, backlog = _who(topic, client_id), counted(summary.backlog_messages, "message")
-    code, command = Code.CONSUMERS_SLOW, "get"
+    code, command = FindingCode.CONSUMERS_SLOW, "get"
     effect = "the topic keeps them until the session has read them or expires"
     if connection is None:
         age = duration((now_ms - summary.since_ms) / 1000) if summary.since_ms else "a moment"
-        code, command = Code.NO_CONSUMERS, "get"
+        code, command = FindingCode.NO_CONSUMERS, "get"
         problem = f"{who} is {backlog} behind, and has been offline for {age}"
         remedy = "connect it; or, if nobody needs these messages, end its session"
     elif is_suspect(0, since_ms, now_ms):
-        code, command = Code.NOT_ACKNOWLEDGING, "disconnect"
+        code, command = FindingCode.NOT_ACKNOWLEDGING, "disconnect"
         problem = (
             f"{who} has acknowledged nothing for {duration((now_ms - since_ms) / 1000)}, with"
             f" {counted(summary.in_flight_messages, 'message')} in flight"
@@ -87,7 +87,10 @@ def of_device(device: Device, now_ms: int) -> Iterator[Finding]:
             " reconnect, a persistent session gets these messages again"
         )
     elif connection.rate_limited:
-        code, problem = Code.RATE_LIMITED, f"{who} has a dispatch rate, and is {backlog} behind"
+        code, problem = (
+            FindingCode.RATE_LIMITED,
+            f"{who} has a dispatch rate, and is {backlog} behind",
+        )
         remedy = "raise the topic's dispatch rates, or make the client subscribe to less"
     else:
         problem = f"{who} reads too slowly, and is {backlog} behind"
@@ -118,7 +121,7 @@ def of_history(
         last = recent[-1]
         first, second = (x or "an unknown address" for x in (last.old_address, last.new_address))
         yield _finding(
-            code=Code.CLIENT_ID_SHARED,
+            code=FindingCode.CLIENT_ID_SHARED,
             problem=f"two MQTT clients of {short_name(topic)}, at {first} and {second}, use the"
             f" client id {quoted(client_id)} and keep taking over each other's session",
             effect="each disconnects the other, and gets only a part of the messages",
@@ -130,7 +133,7 @@ def of_history(
     is_recent = disconnect is not None and disconnect.time_ms > now_ms - RECENT_MS
     if disconnect is not None and is_recent and disconnect.failures >= REPEATED_FAILURES:
         yield _finding(
-            code=Code.CLIENT_DISCONNECTED,
+            code=FindingCode.CLIENT_DISCONNECTED,
             problem=f"the broker has closed the last {disconnect.failures:,} connections of {who}:"
             f" {disconnect.reason}",
             effect="it misses messages or gets them late, and its will is published",
@@ -144,7 +147,7 @@ def of_history(
             reason, remedy = LOSSES[one.cause]
             messages = "at least " * (one.cause == Drop.DELETED) + counted(one.messages, "message")
             yield _finding(
-                code=Code.MESSAGES_DROPPED,
+                code=FindingCode.MESSAGES_DROPPED,
                 problem=f"{who} has lost {messages}: {reason}",
                 effect="they are not sent again",
                 remedy=remedy,
@@ -159,7 +162,13 @@ def _who(topic: str, client_id: str) -> str:
 
 
 def _finding(
-    code: Code, problem: str, effect: str, remedy: str, command: str, topic: str, client_id: str
+    code: FindingCode,
+    problem: str,
+    effect: str,
+    remedy: str,
+    command: str,
+    topic: str,
+    client_id: str,
 ) -> Finding:
     command = magnetar(f"admin devices {command}", client_id, topic=short_name(topic))
     subject = Subject("device", "/".join(topic.split("/")[2:4]), client_id)
@@ -177,11 +186,13 @@ def _finding(
 
 def without_effects(findings: list[Finding], of_features: list[Finding]) -> list[Finding]:
     """Leave out that a device is slow if its topic's owner has named the cause."""
-    explained = {(x.topic, x.subject) for x in of_features if x.code != Code.MESSAGES_DROPPED}
+    explained = {
+        (x.topic, x.subject) for x in of_features if x.code != FindingCode.MESSAGES_DROPPED
+    }
     return [
         one
         for one in findings
-        if not (one.subject and one.code == Code.CONSUMERS_SLOW)
+        if not (one.subject and one.code == FindingCode.CONSUMERS_SLOW)
         or (one.topic, one.subject) not in explained
         or one in of_features
     ]

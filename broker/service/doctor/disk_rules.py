@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from broker.service.doctor.findings import CRITICAL, WARNING, Code, magnetar, short_name
+from broker.service.doctor.findings import CRITICAL, WARNING, FindingCode, magnetar, short_name
 from magnetar.admin.inspection_values import Finding
 from magnetar.ids import LedgerId
 from metadata.bookies import ANY_LEDGER, BookieDamage, BookieRegistration
@@ -27,7 +27,7 @@ def of_disk(
     if bookie.limbo and is_only_bookie:
         yield Finding(
             CRITICAL,
-            Code.BOOKIE_LOST_DATA,
+            FindingCode.BOOKIE_LOST_DATA,
             f"{name} has lost data (limbo), and there is no other bookie",
             "the topics that were in use cannot be loaded, because their ends are unknown",
             "repair the disk or bring its files back; otherwise start the server once with"
@@ -36,7 +36,7 @@ def of_disk(
     elif bookie.limbo:
         yield Finding(
             WARNING,
-            Code.BOOKIE_LOST_DATA,
+            FindingCode.BOOKIE_LOST_DATA,
             f"{name} has lost data (limbo)",
             FEWER_COPIES,
             "keep the other bookies running while it refills itself; its log says what is left",
@@ -49,19 +49,26 @@ def of_disk(
         if not is_only_bookie:
             remedy = "check its disk; it replaces the damaged entries with other copies by itself"
             command = magnetar("fsck --repair")
-            yield Finding(WARNING, Code.BOOKIE_DAMAGED, problem, FEWER_COPIES, remedy, command)
+            yield Finding(
+                WARNING, FindingCode.BOOKIE_DAMAGED, problem, FEWER_COPIES, remedy, command
+            )
         elif damage.ledger_id == ANY_LEDGER:
             effect = "the messages that were stored there are missing"
-            yield Finding(WARNING, Code.BOOKIE_DAMAGED, problem, effect, "check the disk")
+            yield Finding(WARNING, FindingCode.BOOKIE_DAMAGED, problem, effect, "check the disk")
         elif ledger.last_entry is not None and damage.first_entry > ledger.last_entry:
             effect = f"the ledger was closed without these entries, so their {content} are lost"
             yield Finding(
-                WARNING, Code.BOOKIE_DAMAGED, problem, effect, "check the disk", topic=ledger.topic
+                WARNING,
+                FindingCode.BOOKIE_DAMAGED,
+                problem,
+                effect,
+                "check the disk",
+                topic=ledger.topic,
             )
         else:
             yield Finding(
                 CRITICAL,
-                Code.BOOKIE_DAMAGED,
+                FindingCode.BOOKIE_DAMAGED,
                 problem,
                 f"there is no other copy of these {content}, so the topic's consumers wait",
                 "check the disk; if the error lasts, restore the topic from a backup, or give these"

@@ -25,7 +25,7 @@ TENANT_LIMIT_PATTERN: Final = re.compile(r"\(tenant (\S+), limit (\w+)\)")
 """Matches the tenant and the limit in the reason why a client is slowed down."""
 
 
-class Code(StrEnum):
+class FindingCode(StrEnum):
     """The kinds of findings. Among findings of one severity, a cause comes before its effects."""
 
     METADATA_UNAVAILABLE = auto()
@@ -103,16 +103,20 @@ class Code(StrEnum):
     SPACE_KEPT = auto()
 
 
-_BOOKIE_CAUSES: Final = (Code.BOOKIE_DOWN, Code.BOOKIE_READ_ONLY, Code.BOOKIES_UNREACHABLE)
+_BOOKIE_CAUSES: Final = (
+    FindingCode.BOOKIE_DOWN,
+    FindingCode.BOOKIE_READ_ONLY,
+    FindingCode.BOOKIES_UNREACHABLE,
+)
 _BOOKIE_EFFECTS: Final = (
-    Code.TOO_FEW_BOOKIES,
-    Code.LEDGERS_UNREADABLE,
-    Code.STORAGE_BLOCKED,
-    Code.TOPIC_UNAVAILABLE,
-    Code.MESSAGES_UNREADABLE,
+    FindingCode.TOO_FEW_BOOKIES,
+    FindingCode.LEDGERS_UNREADABLE,
+    FindingCode.STORAGE_BLOCKED,
+    FindingCode.TOPIC_UNAVAILABLE,
+    FindingCode.MESSAGES_UNREADABLE,
 )
 _SEVERITIES: Final = (CRITICAL, WARNING, NOTE)
-_RANKS: Final[dict[str, int]] = {code: rank for rank, code in enumerate(Code)}
+_RANKS: Final[dict[str, int]] = {code: rank for rank, code in enumerate(FindingCode)}
 
 
 def worst_first(findings: Iterable[Finding]) -> list[Finding]:

@@ -10,7 +10,7 @@ from broker.service.doctor import lag_rules
 from broker.service.doctor.findings import (
     LAGGING_S,
     WARNING,
-    Code,
+    FindingCode,
     counted,
     magnetar,
     short_name,
@@ -62,7 +62,7 @@ def keeps_rebalancing(namespace: str, group: str, departures: Sequence[Rebalance
     span_s = (last.time_ms - departures[-1].time_ms + departures[-1].member_age_ms) / 1000
     return Finding(
         WARNING,
-        Code.GROUP_REBALANCING,
+        FindingCode.GROUP_REBALANCING,
         f"consumer group {group!r} of {namespace} keeps rebalancing: member"
         f" {last.client_id or last.member_id!r}{host} {reason}",
         f"it has lost a member {len(departures)} times in {duration(span_s)}; each time partitions"
@@ -77,7 +77,7 @@ def waits_for_topic(namespace: str, group: str, topic: str) -> Finding:
     """Return the finding for a group that has no partitions, because its topic does not exist."""
     return Finding(
         WARNING,
-        Code.GROUP_TOPIC_MISSING,
+        FindingCode.GROUP_TOPIC_MISSING,
         f"group {group!r} subscribes to the topic {topic!r}, which does not exist in {namespace}",
         "its members get no messages",
         "correct the topic or the namespace in its consumers, or create the topic",
@@ -91,7 +91,7 @@ def beyond_end(partition: str, group: str, offset: int, end: int) -> Finding:
     namespace = _namespace(TopicName.parse(partition))
     return Finding(
         WARNING,
-        Code.GROUP_BEYOND_END,
+        FindingCode.GROUP_BEYOND_END,
         f"consumer group {group!r} has committed the offset {offset:,} in {short_name(partition)},"
         f" which ends at {end:,}",
         "a member that starts now begins where its auto.offset.reset says, and one that starts"
@@ -132,7 +132,7 @@ def lagging_topics(group: GroupDetails, now_ms: int) -> list[str]:
 
 def without_effects(findings: Sequence[Finding]) -> list[Finding]:
     """Keep one finding for each group that keeps rebalancing, and none about its lag."""
-    causes = {one.subject: one for one in findings if one.code == Code.GROUP_REBALANCING}
+    causes = {one.subject: one for one in findings if one.code == FindingCode.GROUP_REBALANCING}
     return [one for one in findings if causes.get(one.subject, one) is one]
 
 
@@ -195,7 +195,7 @@ def _of_lag(lag: _Lag, now_ms: int) -> Finding:
         effect += f"; {lag_rules.rates(group.lag, 'committed')}"
     return Finding(
         WARNING,
-        Code.GROUP_LAGS,
+        FindingCode.GROUP_LAGS,
         problem,
         effect,
         remedy,

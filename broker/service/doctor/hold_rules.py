@@ -13,7 +13,7 @@ from broker.service.doctor import group_rules
 from broker.service.doctor.findings import (
     LAGGING_S,
     WARNING,
-    Code,
+    FindingCode,
     counted,
     magnetar,
     short_name,
@@ -65,7 +65,7 @@ def of_holds(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
         elif hold.kind != TRANSACTION.code:
             yield Finding(
                 WARNING,
-                Code.MESSAGES_HELD,
+                FindingCode.MESSAGES_HELD,
                 f"{described(hold)} of {name} is {messages} and {age} behind",
                 "the topic keeps them for it"
                 if hold.keeps_messages
@@ -80,7 +80,7 @@ def _of_mqtt_session(topic: str, hold: HoldStats) -> Finding:
     name, messages = short_name(topic), counted(hold.backlog_messages, "message")
     found = Finding(
         WARNING,
-        Code.CONSUMERS_SLOW,
+        FindingCode.CONSUMERS_SLOW,
         f"MQTT session {hold.name!r} of {name} is {messages} behind",
         "the topic keeps them until the session has read them or expires",
         "connect more members of this shared subscription; it ends with the last one's session",

@@ -6,7 +6,7 @@ from typing import Final
 from broker.selector.tags import parse_tags
 from broker.service.doctor.findings import (
     WARNING,
-    Code,
+    FindingCode,
     counted,
     magnetar,
     short_name,
@@ -40,7 +40,7 @@ def of_skipped_tags(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
         worst = max(found, key=lambda one: one.messages)
         yield Finding(
             WARNING,
-            Code.FILTERED,
+            FindingCode.FILTERED,
             f"subscription {subscription.name!r} of {name} skips messages with the tag"
             f" {quoted(worst.tag)}, because its filter asks for {quoted(worst.resembles)}",
             f"{counted(worst.messages, 'message')} counted as acknowledged without a delivery",

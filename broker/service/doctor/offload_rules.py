@@ -3,14 +3,21 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from broker.service.doctor.findings import CRITICAL, WARNING, Code, counted, magnetar, short_name
+from broker.service.doctor.findings import (
+    CRITICAL,
+    WARNING,
+    FindingCode,
+    counted,
+    magnetar,
+    short_name,
+)
 from broker.topic.retention.offloader import NO_STORE
 from ledger.offload.failures import OFFLOADED_LEDGER
 from ledger.offload.missing import MissingObject
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import TopicStats
 
-_LAGS: Final = (Code.CONSUMERS_SLOW, Code.GROUP_LAGS)
+_LAGS: Final = (FindingCode.CONSUMERS_SLOW, FindingCode.GROUP_LAGS)
 _SEE_THE_CAUSE: Final = "a superuser's `magnetar doctor` and the broker's log have the details"
 
 
@@ -30,7 +37,7 @@ def of_topic(stats: TopicStats) -> Iterator[Finding]:
     if error := state.read_error or stuck.get(first):
         yield Finding(
             CRITICAL,
-            Code.OFFLOAD_UNREADABLE,
+            FindingCode.OFFLOAD_UNREADABLE,
             f"offloaded messages of {name} cannot be read: {error}",
             f"subscription {first!r} is stuck at them" if first else "consumers wait at them",
             "repair the object store or the broker's access to it, or put a lost object back;"
@@ -41,7 +48,7 @@ def of_topic(stats: TopicStats) -> Iterator[Finding]:
     if state.last_error == NO_STORE:
         yield Finding(
             WARNING,
-            Code.OBJECT_STORE_MISSING,
+            FindingCode.OBJECT_STORE_MISSING,
             f"{name} is to be offloaded, but its broker has no object store",
             "its messages stay on the bookies",
             "start all brokers of this site with --object-store, or remove the offload thresholds",
@@ -50,7 +57,7 @@ def of_topic(stats: TopicStats) -> Iterator[Finding]:
     elif state.last_error:
         yield Finding(
             WARNING,
-            Code.OFFLOAD_FAILING,
+            FindingCode.OFFLOAD_FAILING,
             f"{name} cannot be offloaded: {state.last_error}",
             f"the bookies keep its ledgers, and {state.due_bytes:,} bytes wait for their upload",
             f"remove that cause, and the broker tries again by itself; {_SEE_THE_CAUSE}",
@@ -60,10 +67,10 @@ def of_topic(stats: TopicStats) -> Iterator[Finding]:
 
 def without_effects(findings: Sequence[Finding]) -> list[Finding]:
     """Drop the findings that blame consumers or bookies for a topic's unreadable objects."""
-    topics = {one.topic for one in findings if one.code == Code.OFFLOAD_UNREADABLE}
+    topics = {one.topic for one in findings if one.code == FindingCode.OFFLOAD_UNREADABLE}
 
     def is_effect(one: Finding) -> bool:
-        if one.code == Code.MESSAGES_UNREADABLE:
+        if one.code == FindingCode.MESSAGES_UNREADABLE:
             return OFFLOADED_LEDGER in one.problem
         return one.code in _LAGS
 
@@ -73,7 +80,7 @@ def without_effects(findings: Sequence[Finding]) -> list[Finding]:
 def store_missing(broker: str) -> Finding:
     return Finding(
         WARNING,
-        Code.OBJECT_STORE_MISSING,
+        FindingCode.OBJECT_STORE_MISSING,
         f"broker {broker} has no object store, although the cluster has offloaded to one",
         "its topics can neither read offloaded messages nor offload more",
         "restart it with the cluster's --object-store, or move its topics away",
@@ -84,7 +91,7 @@ def store_missing(broker: str) -> Finding:
 def store_unavailable(broker: str, error: str) -> Finding:
     return Finding(
         WARNING,
-        Code.OBJECT_STORE_UNAVAILABLE,
+        FindingCode.OBJECT_STORE_UNAVAILABLE,
         f"broker {broker} cannot use its object store: {error}",
         "it offloads nothing, and consumers of offloaded messages wait; publishing continues",
         "repair the store, or correct the broker's --object-store options and credentials",
@@ -99,7 +106,7 @@ def objects_missing(missing: Sequence[MissingObject]) -> Finding:
     topics = counted(len({item.topic for item in missing}), "topic")
     return Finding(
         CRITICAL if lost else WARNING,
-        Code.OBJECTS_MISSING,
+        FindingCode.OBJECTS_MISSING,
         f"the object store has lost or changed {counted(len(missing), 'object')} of {topics}, such"
         f" as {example.key} of {short_name(example.topic)}",
         f"the messages of {counted(len(lost), 'ledger')} cannot be read"
@@ -114,7 +121,7 @@ def objects_missing(missing: Sequence[MissingObject]) -> Finding:
 def deletions_failing(broker: str, pending: int, error: str) -> Finding:
     return Finding(
         WARNING,
-        Code.OBJECT_DELETION_FAILING,
+        FindingCode.OBJECT_DELETION_FAILING,
         f"broker {broker} cannot delete the objects of {counted(pending, 'ledger')}: {error}",
         "deleted messages stay in the object store",
         "allow the broker to list and delete objects; it tries again by itself",

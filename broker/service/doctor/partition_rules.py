@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator
 
 from broker.cluster.balance.resize_decision import TopicUse, describe, why_growth_is_useless
-from broker.service.doctor.findings import NOTE, WARNING, Code, counted, magnetar, short_name
+from broker.service.doctor.findings import NOTE, WARNING, FindingCode, counted, magnetar, short_name
 from magnetar.admin.inspection_values import Finding
 from tenants.partition_range import AUTO_RESIZE
 
@@ -17,7 +17,7 @@ def of_shortage(topic: TopicUse, room: Collection[str], obstacle: str) -> Iterat
         if obstacle:
             yield Finding(
                 severity=NOTE,
-                code=Code.PARTITIONS_NEEDED,
+                code=FindingCode.PARTITIONS_NEEDED,
                 problem=f"{name} has {counted(count, 'partition')}, although its policy"
                 f" {AUTO_RESIZE} asks for {topic.lowest:,}: {obstacle}",
                 effect="it is not resized automatically",
@@ -53,7 +53,7 @@ def of_shortage(topic: TopicUse, room: Collection[str], obstacle: str) -> Iterat
         command = magnetar("admin events list")
     yield Finding(
         severity=severity,
-        code=Code.PARTITIONS_NEEDED,
+        code=FindingCode.PARTITIONS_NEEDED,
         problem=f"{name} needs more than one broker can give: {describe(hot)}; {cause}",
         effect="its clients wait, and so do those of the broker's other topics",
         remedy=remedy,

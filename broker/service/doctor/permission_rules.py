@@ -1,6 +1,6 @@
 """Describes the permissions that miss the user or the queue that they name, or reach two users."""
 
-from broker.service.doctor.findings import WARNING, Code, magnetar
+from broker.service.doctor.findings import WARNING, FindingCode, magnetar
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import Acl, PatternPermission
 from magnetar.admin.inspection_values import Finding, Subject
@@ -14,7 +14,7 @@ def inactive[Entry: (str, Grant, Acl, PatternPermission)](
     """Return the finding for a permission of a tenant or namespace, which `role` should get."""
     return Finding(
         severity,
-        Code.PERMISSION_INACTIVE,
+        FindingCode.PERMISSION_INACTIVE,
         f"a permission of {quoted(holder_of(entry))} in {place} does not apply to {meant}",
         "it is stored only under another spelling of that name",
         "give it again if it is wanted, or else remove it",
@@ -28,7 +28,7 @@ def shared[Entry: (str, Grant, Acl, PatternPermission)](place: str, entry: Entry
     tenant, name = place.partition("/")[0], holder_of(entry)
     return Finding(
         WARNING,
-        Code.PERMISSION_SHARED,
+        FindingCode.PERMISSION_SHARED,
         f"the users {quoted(name)} and {quoted(f'{tenant}/{name}')} share {_in_words(entry)} in"
         f" {place}",
         "an earlier release created both, so a permission for the plain name applies to both",

@@ -10,7 +10,7 @@ from broker.service.doctor.findings import (
     ACKNOWLEDGE,
     NOTE,
     WARNING,
-    Code,
+    FindingCode,
     counted,
     magnetar,
     short_name,
@@ -27,7 +27,11 @@ MANY_RETURNS: Final = 20
 """How often a message may be requeued."""
 UNROUTABLE_MS: Final = 600_000
 """The age up to which an unroutable message is reported."""
-_BACKLOG_EFFECTS: Final = (Code.NO_CONSUMERS, Code.NOT_ACKNOWLEDGING, Code.CONSUMERS_SLOW)
+_BACKLOG_EFFECTS: Final = (
+    FindingCode.NO_CONSUMERS,
+    FindingCode.NOT_ACKNOWLEDGING,
+    FindingCode.CONSUMERS_SLOW,
+)
 
 
 class QueueSymptoms(NamedTuple):
@@ -84,7 +88,7 @@ def _of_length(state: QueueSymptoms) -> Finding | None:
     if is_looping and state.consumers and (state.ready or state.unacknowledged) and not stall:
         return Finding(
             WARNING,
-            Code.MESSAGES_FAILING,
+            FindingCode.MESSAGES_FAILING,
             f"has a message that its consumers have requeued {state.returns:,} times",
             "it is delivered again and again, and holds up other messages",
             "fix the consumer, or let it reject the message without requeueing it",
@@ -93,11 +97,13 @@ def _of_length(state: QueueSymptoms) -> Finding | None:
         return _full(state, stall)
     if stall:
         effect = f"they get no more, and its backlog has {counted(state.ready, 'ready message')}"
-        return Finding(WARNING, Code.NOT_ACKNOWLEDGING, f"is stuck: {stall}", effect, ACKNOWLEDGE)
+        return Finding(
+            WARNING, FindingCode.NOT_ACKNOWLEDGING, f"is stuck: {stall}", effect, ACKNOWLEDGE
+        )
     if state.is_delaying and state.ready and not state.consumers:
         return Finding(
             NOTE,
-            Code.DELAYED_MESSAGES,
+            FindingCode.DELAYED_MESSAGES,
             f"has never had a consumer, and delays {counted(state.ready, 'message')}",
             "each goes to the dead-letter exchange when it expires",
             "wait; or start a consumer, if the queue is not meant for delays",
@@ -124,7 +130,9 @@ def _full(state: QueueSymptoms, stall: str) -> Finding:
     if state.overflowed_messages:
         effect += f" ({state.overflowed_messages:,} so far)"
     problem = f"is full ({_limits(rules)}), because {cause}"
-    return Finding(WARNING, Code.QUEUE_FULL, problem, effect, f"{remedy}; or raise the limit")
+    return Finding(
+        WARNING, FindingCode.QUEUE_FULL, problem, effect, f"{remedy}; or raise the limit"
+    )
 
 
 def _limits(rules: QueueRules) -> str:
@@ -136,7 +144,7 @@ def _of_dead_letters(state: QueueSymptoms) -> Finding | None:
     if state.dead_letter_problem:
         return Finding(
             WARNING,
-            Code.DEAD_LETTERS_BLOCKED,
+            FindingCode.DEAD_LETTERS_BLOCKED,
             f"cannot move its dead letters: {state.dead_letter_problem}",
             "they stay in the queue, and its deliveries pause if they are many",
             "make the queue that gets them accept messages",
@@ -155,7 +163,7 @@ def _of_dead_letters(state: QueueSymptoms) -> Finding | None:
     if state.lost_dead_letters:
         effect += f" ({state.lost_dead_letters:,} so far)"
     problem = f"loses its dead letters, because {cause}"
-    return Finding(WARNING, Code.DEAD_LETTERS_LOST, problem, effect, remedy, command)
+    return Finding(WARNING, FindingCode.DEAD_LETTERS_LOST, problem, effect, remedy, command)
 
 
 def _exchange(name: str) -> str:
@@ -197,7 +205,7 @@ def of_unroutable(found: UnroutableMessages, now_ms: int) -> Iterator[Finding]:
     noun = "routing keys" if len(found.unmatched_keys) > 1 else "routing key"
     yield Finding(
         WARNING if dropped else NOTE,
-        Code.MESSAGES_UNROUTABLE,
+        FindingCode.MESSAGES_UNROUTABLE,
         f"{_exchange(found.exchange)} of {found.namespace} has no queue for messages with the"
         f" {noun} {', '.join(map(quoted, found.unmatched_keys))}",
         f"{effect}; the last was {duration(age_ms / 1000)} ago",
@@ -220,14 +228,14 @@ def as_queues(found: list[Finding], queues: Mapping[str, tuple[str, Queue]]) -> 
     explained = {
         one.topic
         for one in found
-        if one.subject and one.subject.kind == QUEUE and one.code != Code.DEAD_LETTERS_LOST
+        if one.subject and one.subject.kind == QUEUE and one.code != FindingCode.DEAD_LETTERS_LOST
     }
     for one in found:
         if not may_be_of_queue(one) or one.topic not in queues:
             yield one
         elif one.topic not in explained or one.code not in (
             *_BACKLOG_EFFECTS,
-            Code.MESSAGES_FAILING,
+            FindingCode.MESSAGES_FAILING,
         ):
             yield _as_queue(one, *queues[one.topic])
 
@@ -237,10 +245,10 @@ def _as_queue(found: Finding, namespace: str, queue: Queue) -> Finding:
     problem = found.problem.replace(
         f"{subscription} of {short_name(found.topic)}", _named(namespace, queue)
     ).replace(f"because {subscription}", "because its queue")
-    if found.code == Code.NO_CONSUMERS:
+    if found.code == FindingCode.NO_CONSUMERS:
         remedy = "start its consumer; or, if nobody needs these messages, purge the queue"
         found = replace(found, remedy=remedy, command=_command("get", namespace, queue))
-    elif found.code == Code.MESSAGES_FAILING:
+    elif found.code == FindingCode.MESSAGES_FAILING:
         remedy = "fix the consumer, or let it reject the message without requeueing it"
         found = replace(found, remedy=remedy, command=_command("get", namespace, queue))
     elif found.code in _BACKLOG_EFFECTS:

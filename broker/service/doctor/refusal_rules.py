@@ -6,7 +6,7 @@ from typing import Final
 from broker.access.authenticator import NO_CREDENTIALS
 from broker.access.providers import WRONG_PASSWORD
 from broker.access.refusals import LIMIT, NAMESPACE, PERMISSION, UNKNOWN_USER
-from broker.service.doctor.findings import WARNING, Code, counted, magnetar
+from broker.service.doctor.findings import WARNING, FindingCode, counted, magnetar
 from magnetar.admin.inspection_values import Finding, Subject
 from magnetar.admin.values import Refusal
 from metadata.brokers import AMQP, GRPC, HTTP, KAFKA, MQTT, PULSAR, ROCKETMQ
@@ -48,7 +48,7 @@ def of_refusals(refusals: Iterable[Refusal]) -> Iterator[Finding]:
     if omitted := worst[MAX_FINDINGS:]:
         yield Finding(
             WARNING,
-            Code.ACCESS_REFUSED,
+            FindingCode.ACCESS_REFUSED,
             f"clients are refused for {counted(len(omitted), 'more reason')}",
             "they cannot do their work",
             "see the list of refusals",
@@ -71,7 +71,7 @@ def _finding(same: Sequence[Refusal]) -> Finding:
         effect = _MQTT_EFFECTS[one.question.action]
     return Finding(
         WARNING,
-        Code.ACCESS_REFUSED,
+        FindingCode.ACCESS_REFUSED,
         f"{client}{of_user} at {where} {'is' if one.enforced else 'would be'} refused: {problem}",
         f"{effect}{'' if one.enforced else ' once access control is enforced'} ({times} so far)",
         remedy,

@@ -17,7 +17,7 @@ from broker.service.doctor.findings import (
     LAGGING_S,
     NOTE,
     WARNING,
-    Code,
+    FindingCode,
     lifting,
     magnetar,
     short_name,
@@ -77,12 +77,16 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
     roster, writable = servers.roster, len(servers.roster.writable)
     if not servers.brokers:
         yield Finding(
-            CRITICAL, Code.NO_BROKER, "no broker runs", "clients cannot connect", "start a broker"
+            CRITICAL,
+            FindingCode.NO_BROKER,
+            "no broker runs",
+            "clients cannot connect",
+            "start a broker",
         )
     for name, level in below_minimum(servers.brokers, roster.running.values()).items():
         yield Finding(
             CRITICAL,
-            Code.SERVER_TOO_OLD,
+            FindingCode.SERVER_TOO_OLD,
             f"{name} is older than release {MINIMUM_RELEASE}: its format level is {level}, and the"
             f" minimum is {MINIMUM}",
             "it cannot work with upgraded servers, and those wait for it when they start",
@@ -93,7 +97,7 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
     if writable < servers.ack_quorum:
         yield Finding(
             CRITICAL,
-            Code.TOO_FEW_BOOKIES,
+            FindingCode.TOO_FEW_BOOKIES,
             f"too few bookies are writable: {writable}, and ack_quorum is {servers.ack_quorum}"
             if writable
             else "no bookie is writable",
@@ -126,7 +130,7 @@ def _of_releases(
         names = ", ".join(name for name, own in releases.items() if own == release)
         yield Finding(
             WARNING,
-            Code.RELEASES_DIFFER,
+            FindingCode.RELEASES_DIFFER,
             f"these servers run release {release}, while others run {known[-1]}: {names}",
             "they lack its fixes, and features that need its formats stay off",
             "finish the upgrade on their hosts",
@@ -140,7 +144,7 @@ def _of_protocols(brokers: Sequence[BrokerRegistration]) -> Iterator[Finding]:
         for name in lacking if len(lacking) < len(brokers) else ():
             yield Finding(
                 WARNING,
-                Code.PROTOCOL_MISSING,
+                FindingCode.PROTOCOL_MISSING,
                 f"broker {name} has no port for {protocol.title()}'s clients, although other"
                 " brokers have",
                 "those clients cannot use its topics",
@@ -155,7 +159,7 @@ def _of_kafka_listeners(brokers: Sequence[BrokerRegistration]) -> Iterator[Findi
         for name in (one.broker_id for one in serving if listener not in one.listeners_of(KAFKA)):
             yield Finding(
                 WARNING,
-                Code.PROTOCOL_MISSING,
+                FindingCode.PROTOCOL_MISSING,
                 f"broker {name} lacks Kafka's listener {listener}, although other brokers have it",
                 "the clients of that listener cannot use its topics",
                 f"restart it with --kafka-listener {listener}=HOST:PORT, or move its topics away",
@@ -171,7 +175,7 @@ def _of_connections(brokers: Sequence[BrokerRegistration], roster: Roster) -> It
             reachable.remove(bookie)
             yield Finding(
                 WARNING,
-                Code.BOOKIES_UNREACHABLE,
+                FindingCode.BOOKIES_UNREACHABLE,
                 f"bookie {bookie} does not respond to any broker",
                 "topics get fewer copies, or their producers wait",
                 "restart it, or repair the network",
@@ -182,7 +186,7 @@ def _of_connections(brokers: Sequence[BrokerRegistration], roster: Roster) -> It
             drain = magnetar("admin brokers drain", broker.broker_id)
             yield Finding(
                 WARNING,
-                Code.BOOKIES_UNREACHABLE,
+                FindingCode.BOOKIES_UNREACHABLE,
                 f"broker {broker.broker_id} cannot connect to these bookies: {', '.join(missed)}",
                 "its topics get fewer copies, or their producers wait",
                 f"repair the network, or run `{drain}`",
@@ -217,7 +221,7 @@ def _of_ledgers(servers: Servers) -> Iterator[Finding]:
     if ledgers.unreadable:
         yield Finding(
             CRITICAL,
-            Code.LEDGERS_UNREADABLE,
+            FindingCode.LEDGERS_UNREADABLE,
             f"ledgers with entries on no running bookie: {ledgers.unreadable}",
             "consumers wait at these entries",
             "start the bookies that are down",
@@ -226,7 +230,7 @@ def _of_ledgers(servers: Servers) -> Iterator[Finding]:
     if ledgers.short:
         yield Finding(
             WARNING,
-            Code.LEDGERS_UNDER_REPLICATED,
+            FindingCode.LEDGERS_UNDER_REPLICATED,
             f"ledgers with too few copies: {ledgers.short}",
             "their messages survive fewer lost disks",
             f"{repair_outlook(servers)}; `magnetar fsck` lists the ledgers",
@@ -235,7 +239,7 @@ def _of_ledgers(servers: Servers) -> Iterator[Finding]:
     if ledgers.misplaced:
         yield Finding(
             WARNING,
-            Code.LEDGERS_MISPLACED,
+            FindingCode.LEDGERS_MISPLACED,
             f"ledgers with a copy that belongs in another rack: {ledgers.misplaced}",
             "the loss of one rack takes several copies of their messages",
             "keep the bookies running, and they move the copies",
@@ -245,7 +249,7 @@ def _of_ledgers(servers: Servers) -> Iterator[Finding]:
         command = magnetar("admin ledgers unclaimed")
         yield Finding(
             WARNING,
-            Code.LEDGERS_UNCLAIMED,
+            FindingCode.LEDGERS_UNCLAIMED,
             f"ledgers that restored metadata lack: {unclaimed}",
             "no topic has their messages",
             f"decide about them with `{command}`",
@@ -257,7 +261,7 @@ def _of_older_objects(older: Sequence[OlderObjects]) -> Iterator[Finding]:
     def finding(severity: str, whose: str, size_bytes: int, *generation: str) -> Finding:
         return Finding(
             severity,
-            Code.OBJECTS_NOT_TAKEN_OVER,
+            FindingCode.OBJECTS_NOT_TAKEN_OVER,
             f"the object store has {size_bytes:,} bytes {whose}",
             "retention does not delete them, because that cluster may still need them",
             "if that cluster is gone, run"
@@ -283,7 +287,7 @@ def _of_bookie(bookie: BookieId, roster: Roster, mark: BookieMark | None) -> Ite
     if bookie in roster.leaving:
         yield Finding(
             WARNING,
-            Code.BOOKIE_LEAVING,
+            FindingCode.BOOKIE_LEAVING,
             f"bookie {bookie} is being decommissioned",
             "none",
             f"finish it with `{retire}`",
@@ -293,7 +297,7 @@ def _of_bookie(bookie: BookieId, roster: Roster, mark: BookieMark | None) -> Ite
         where = f" (it last ran at {mark.address})" if mark else ""
         yield Finding(
             WARNING,
-            Code.BOOKIE_DOWN,
+            FindingCode.BOOKIE_DOWN,
             f"bookie {bookie} is down",
             f"{FEWER_COPIES} until they are copied to another bookie",
             f"start it{where}, or, if it is gone permanently, run `{retire}`",
@@ -302,7 +306,7 @@ def _of_bookie(bookie: BookieId, roster: Roster, mark: BookieMark | None) -> Ite
     elif running.read_only:
         yield Finding(
             WARNING,
-            Code.BOOKIE_READ_ONLY,
+            FindingCode.BOOKIE_READ_ONLY,
             f"bookie {bookie} is read-only: {running.read_only_because or 'it is full'}",
             "producers wait if too few bookies are writable",
             "remove the cause, or add a bookie"
@@ -317,7 +321,7 @@ def of_event_loop(server: str, stalling_turn_ms: int) -> Iterator[Finding]:
     if stalling_turn_ms:
         yield Finding(
             WARNING,
-            Code.SERVER_STALLING,
+            FindingCode.SERVER_STALLING,
             f"{server} is stalling: a turn of its event loop took {stalling_turn_ms / 1000:.1f} s",
             "all its requests wait during such a turn",
             "check that it has a core of its own and does not swap, or add servers",
@@ -346,7 +350,7 @@ def of_brokers(
         if name in silent:
             yield Finding(
                 CRITICAL,
-                Code.BROKER_UNRESPONSIVE,
+                FindingCode.BROKER_UNRESPONSIVE,
                 f"broker {name} does not respond at {broker.address}",
                 "its topics wait until another broker takes them over",
                 "restart it, or repair the network",
@@ -355,7 +359,7 @@ def of_brokers(
         elif broker.draining:
             yield Finding(
                 WARNING,
-                Code.BROKER_DRAINING,
+                FindingCode.BROKER_DRAINING,
                 f"broker {name} is draining",
                 "it takes no topics",
                 "stop it, or let it take topics again",
@@ -364,7 +368,7 @@ def of_brokers(
     for broker, time_ms in departures:
         yield Finding(
             WARNING,
-            Code.BROKER_DOWN,
+            FindingCode.BROKER_DOWN,
             f"broker {broker.broker_id} has been down for {duration((now_ms - time_ms) / 1000)}",
             "the other brokers serve its topics",
             f"start it again at {broker.address.host}; its log says why it ended",
@@ -392,7 +396,7 @@ def of_peer(lag: PeerLag, topic: str = "") -> Iterator[Finding]:
                 command = magnetar("admin topics stats", short_name(topic))
         yield Finding(
             severity=WARNING,
-            code=Code.REPLICATION_LAGS,
+            code=FindingCode.REPLICATION_LAGS,
             problem=f"replication to {lag.peer}"
             f" {'waits: ' + lag.waiting if lag.waiting else 'is slow'}",
             effect=effect,
@@ -405,7 +409,7 @@ def of_peer(lag: PeerLag, topic: str = "") -> Iterator[Finding]:
 def metadata_unavailable(problem: str) -> Finding:
     return Finding(
         CRITICAL,
-        Code.METADATA_UNAVAILABLE,
+        FindingCode.METADATA_UNAVAILABLE,
         problem,
         "no topic can be loaded or moved, and nothing else was checked",
         "start ZooKeeper; more than half of its servers must run",
@@ -418,7 +422,7 @@ def not_checked(
 ) -> Finding:
     return Finding(
         severity,
-        Code.NOT_CHECKED,
+        FindingCode.NOT_CHECKED,
         f"{what} were not checked: {reason}",
         "there may be more problems",
         remedy,

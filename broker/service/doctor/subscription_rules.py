@@ -12,7 +12,7 @@ from broker.service.doctor.findings import (
     LAGGING_S,
     NOTE,
     WARNING,
-    Code,
+    FindingCode,
     counted,
     lifting,
     magnetar,
@@ -48,7 +48,7 @@ def of_subscription(
 
 
 def suggests_dead_letters(finding: Finding) -> bool:
-    return finding.code == Code.MESSAGES_FAILING and f" {DEAD_LETTERS}=" in finding.command
+    return finding.code == FindingCode.MESSAGES_FAILING and f" {DEAD_LETTERS}=" in finding.command
 
 
 def with_dead_letter_policies(finding: Finding, policy: str | None) -> Finding:
@@ -104,7 +104,9 @@ class _Rules:
     def _reason(self, codes: tuple[str, ...]) -> str:
         return next(filter(None, map(self._reasons.get, codes)), "")
 
-    def _finding(self, code: Code, problem: str, remedy: str, command: str, from_s: int) -> Finding:
+    def _finding(
+        self, code: FindingCode, problem: str, remedy: str, command: str, from_s: int
+    ) -> Finding:
         """Return a warning if the backlog is at least `from_s` old, and otherwise a note."""
         severity = WARNING if self._age_s >= from_s else NOTE
         return Finding(severity, code, f"{self._name} {problem}", self._effect, remedy, command)
@@ -113,7 +115,7 @@ class _Rules:
         if text := self._reason(("unreadable",)):
             return Finding(
                 CRITICAL,
-                Code.MESSAGES_UNREADABLE,
+                FindingCode.MESSAGES_UNREADABLE,
                 f"{self._name} is stuck: {text}",
                 self._effect,
                 "start the bookies that are down, or repair the damaged copies",
@@ -123,7 +125,7 @@ class _Rules:
             return self._without_consumers()
         if text := self._reason(("unassigned_range",)):
             return self._finding(
-                Code.NO_CONSUMERS,
+                FindingCode.NO_CONSUMERS,
                 f"has keys that wait: {text}",
                 "start a consumer for these ranges, or widen the ranges of the others",
                 self._command("stats"),
@@ -131,7 +133,7 @@ class _Rules:
             )
         if text := self._reason(("other_filter",)):
             return self._finding(
-                Code.NO_CONSUMERS,
+                FindingCode.NO_CONSUMERS,
                 f"is changing its filter: {text}",
                 "finish the rollout, or end it with replace_filter",
                 self._command("stats"),
@@ -141,11 +143,11 @@ class _Rules:
             remedy = "wait, or reload the topic"
             unload = magnetar("admin topics unload", self._topic)
             return self._finding(
-                Code.DELIVERY_PAUSED, f"is paused: {text}", remedy, unload, STALLED_S
+                FindingCode.DELIVERY_PAUSED, f"is paused: {text}", remedy, unload, STALLED_S
             )
         if text := self._reason(("dispatch_rate",)):
             remedy, lift = "raise or remove the limit", lifting(text, self._full)
-            return self._finding(Code.RATE_LIMITED, f"is throttled: {text}", remedy, lift, 0)
+            return self._finding(FindingCode.RATE_LIMITED, f"is throttled: {text}", remedy, lift, 0)
         return self._of_failures() or self._of_consumers()
 
     def _of_failures(self) -> Finding | None:
@@ -162,7 +164,7 @@ class _Rules:
         if not text:
             return None
         return self._finding(
-            Code.MESSAGES_FAILING,
+            FindingCode.MESSAGES_FAILING,
             f"has failing messages: {text}",
             *self._for_failures(),
             STALLED_S if "held_key" in self._reasons else LAGGING_S,
@@ -214,7 +216,7 @@ class _Rules:
         if self._stats.lag is None or "no_permits" not in self._reasons:
             return None
         return self._finding(
-            Code.NOT_ACKNOWLEDGING,
+            FindingCode.NOT_ACKNOWLEDGING,
             f"is stuck: its consumers have asked for no message for {silence}",
             "find out why they have stopped receiving, or restart them",
             self._command("stats"),
@@ -260,12 +262,12 @@ class _Rules:
         elif stats.type is ConsumerType.Broadcast:
             remedy = "make its slowest member faster"
         return self._finding(
-            Code.CONSUMERS_SLOW, problem, remedy, self._command("stats"), LAGGING_S
+            FindingCode.CONSUMERS_SLOW, problem, remedy, self._command("stats"), LAGGING_S
         )
 
     def _not_acknowledging(self, text: str, from_s: int) -> Finding:
         return self._finding(
-            Code.NOT_ACKNOWLEDGING,
+            FindingCode.NOT_ACKNOWLEDGING,
             f"waits for acknowledgements: {text}",
             f"{ACKNOWLEDGE}; `{self._command('peek')}` shows the oldest one",
             self._command("stats"),
@@ -278,7 +280,7 @@ class _Rules:
             listing = magnetar("dlq list", self._topic)
             return Finding(
                 WARNING,
-                Code.DEAD_LETTERS_WAITING,
+                FindingCode.DEAD_LETTERS_WAITING,
                 f"{self._topic} holds {counted(stats.backlog_messages, 'dead letter')}",
                 "they stay there until someone deals with them",
                 f"see why they failed with `{listing}`, fix the cause, and redrive them; if they"
@@ -289,7 +291,7 @@ class _Rules:
         away = max(absent, key=lambda one: one.backlog_messages, default=None)
         options = {"member": away.name} if away else {}
         found = self._finding(
-            Code.NO_CONSUMERS,
+            FindingCode.NO_CONSUMERS,
             f"has no consumer for its member {away.name!r}" if away else "has no consumer",
             "start its consumer; or, if nobody needs these messages, delete the subscription",
             magnetar("admin subscriptions stats", self._topic, stats.name, **options),
@@ -303,7 +305,7 @@ class _Rules:
         if standby := sorted({one.name for one in stats.consumers} - active):
             yield Finding(
                 NOTE,
-                Code.STANDBY_CONSUMERS,
+                FindingCode.STANDBY_CONSUMERS,
                 f"{self._name} is a failover subscription, and {standby[0]!r} is on standby",
                 "only the active consumer of each partition gets messages",
                 "use a shared subscription to spread the messages",
@@ -313,7 +315,7 @@ class _Rules:
         if wanted and stats.consumers and not stats.outgoing.messages:
             yield Finding(
                 NOTE,
-                Code.FILTERED,
+                FindingCode.FILTERED,
                 f"{self._name} has had no message that passes its filter: {wanted}",
                 "the other messages count as acknowledged",
                 "compare the filter with the tags and properties of the messages",

@@ -4,7 +4,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from broker.access.refusals import LIMIT
-from broker.service.doctor.findings import CRITICAL, TENANT_LIMIT_PATTERN, WARNING, Code, magnetar
+from broker.service.doctor.findings import (
+    CRITICAL,
+    TENANT_LIMIT_PATTERN,
+    WARNING,
+    FindingCode,
+    magnetar,
+)
 from magnetar.admin.inspection_values import Finding, Subject
 from magnetar.admin.values import Refusal, TenantLimits
 
@@ -38,7 +44,7 @@ def reached(tenant: str, name: str, usage: str, raised: int) -> Finding:
     severity, effect, remedy = _ADVICE[name]
     return Finding(
         severity,
-        Code.TENANT_LIMIT,
+        FindingCode.TENANT_LIMIT,
         f"{_has_reached(tenant, name)}{usage}",
         effect,
         f"{remedy}, or let a superuser raise the limit",
@@ -54,11 +60,11 @@ def _has_reached(tenant: str, name: str) -> str:
 def without_throttled(findings: Iterable[Finding]) -> list[Finding]:
     """Leave out the topics and subscriptions that only a tenant's reported limit slows down."""
     found = list(findings)
-    causes = [one.problem for one in found if one.code == Code.TENANT_LIMIT]
+    causes = [one.problem for one in found if one.code == FindingCode.TENANT_LIMIT]
 
     def is_effect(one: Finding) -> bool:
         return (
-            one.code == Code.RATE_LIMITED
+            one.code == FindingCode.RATE_LIMITED
             and "(policy " not in one.problem
             and any(
                 cause.startswith(_has_reached(*named))

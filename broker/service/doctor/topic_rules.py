@@ -9,7 +9,7 @@ from broker.service.doctor.findings import (
     CRITICAL,
     NOTE,
     WARNING,
-    Code,
+    FindingCode,
     counted,
     lifting,
     magnetar,
@@ -62,7 +62,7 @@ def _of_producer_names(stats: TopicStats) -> Iterator[Finding]:
     if count >= MANY_NAMES:
         yield Finding(
             WARNING if count >= TOO_MANY_NAMES else NOTE,
-            Code.PRODUCER_NAMES,
+            FindingCode.PRODUCER_NAMES,
             f"{name} remembers many producer names that are not in use, and each makes its loads"
             " and moves slower",
             f"{counted(count, 'producer name')} without a connected producer",
@@ -81,7 +81,7 @@ def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Findin
     if blocked.reason in _RATES:
         return Finding(
             WARNING,
-            Code.RATE_LIMITED,
+            FindingCode.RATE_LIMITED,
             f"{name}: {text}",
             "clients wait",
             "raise or remove the limit, or add partitions",
@@ -90,7 +90,7 @@ def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Findin
     if blocked.reason == "dead_letters":
         return Finding(
             WARNING,
-            Code.DEAD_LETTERS_BLOCKED,
+            FindingCode.DEAD_LETTERS_BLOCKED,
             f"dead letters of {name} cannot be moved: {text}",
             "they stay in the backlog",
             "make the dead-letter topic accept messages, or choose another one",
@@ -99,7 +99,7 @@ def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Findin
     if blocked.reason == "exchange":
         return Finding(
             WARNING,
-            Code.MESSAGES_HELD,
+            FindingCode.MESSAGES_HELD,
             f"{name}: {text}",
             "the topic keeps them, and the other queues may have to wait too",
             "make that queue accept them, or delete it",
@@ -108,7 +108,7 @@ def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Findin
     if blocked.reason == "congested":
         return Finding(
             NOTE,
-            Code.PRODUCERS_CONGESTED,
+            FindingCode.PRODUCERS_CONGESTED,
             f"{name}: {text}",
             "producers send faster than the bookies store",
             "add bookies, or use faster disks",
@@ -116,7 +116,7 @@ def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Findin
         )
     return Finding(
         CRITICAL,
-        Code.STORAGE_BLOCKED,
+        FindingCode.STORAGE_BLOCKED,
         f"{name} cannot store messages: {text}",
         "producers wait",
         "start or add bookies; or lower the topic's ensemble_size, write_quorum and ack_quorum,"
@@ -148,7 +148,7 @@ def _of_quota(stats: TopicStats, quota: QuotaStats, holds: tuple[HoldStats, ...]
     effects = {"producer_hold": "producers wait", "producer_reject": "new messages are refused"}
     return Finding(
         CRITICAL,
-        Code.BACKLOG_QUOTA,
+        FindingCode.BACKLOG_QUOTA,
         f"{name} exceeds its backlog quota, because {cause}",
         effects.get(quota.policy, "the oldest messages are dropped"),
         f"{remedy}, or raise or remove the policy backlog_quota_{limit}",
@@ -162,7 +162,7 @@ def _of_mqtt(stats: TopicStats) -> Iterator[Finding]:
     if state is not None and state.problem:
         yield Finding(
             CRITICAL,
-            Code.MESSAGES_UNREADABLE,
+            FindingCode.MESSAGES_UNREADABLE,
             f"{name}: {state.problem}",
             "they get no messages until it can be read",
             "start the bookies that are down",
@@ -172,7 +172,7 @@ def _of_mqtt(stats: TopicStats) -> Iterator[Finding]:
     if state is not None and keeps_all and stats.storage_bytes >= MQTT_KEPT_BYTES:
         yield Finding(
             WARNING,
-            Code.SPACE_KEPT,
+            FindingCode.SPACE_KEPT,
             f"the MQTT topic {name} has no retention, and has {stats.storage_bytes:,} bytes",
             "it keeps every message, even those that all sessions have received",
             "set a retention above 0; sessions still get what they are owed, and retained messages"
@@ -190,7 +190,7 @@ def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
         hold = magnetar("admin policies set", "backlog_quota_policy=producer_hold", topic=name)
         yield Finding(
             WARNING,
-            Code.MESSAGES_DROPPED,
+            FindingCode.MESSAGES_DROPPED,
             f"the backlog quota of {name} has dropped"
             f" {counted(stats.dropped_messages, 'unconsumed message')}",
             "consumers do not get them",
@@ -202,7 +202,7 @@ def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
     if stats.compaction is not None and stats.compaction.last_error:
         yield Finding(
             WARNING,
-            Code.COMPACTION_FAILING,
+            FindingCode.COMPACTION_FAILING,
             f"{name} cannot be compacted: {stats.compaction.last_error}",
             "its new messages are not deleted, so it keeps growing",
             "remove that cause; the broker tries again by itself",
@@ -211,7 +211,7 @@ def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
     if draining := [one for one in stats.partitions or (stats,) if one.draining]:
         yield Finding(
             NOTE,
-            Code.PARTITIONS_DRAINING,
+            FindingCode.PARTITIONS_DRAINING,
             f"a resize has removed {short_name(draining[-1].topic)}, but {draining[-1].draining}",
             "the partition stays readable, and is deleted when nothing needs it",
             "wait, or remove that reason",
@@ -220,7 +220,7 @@ def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
     if stats.terminated:
         yield Finding(
             NOTE,
-            Code.TERMINATED,
+            FindingCode.TERMINATED,
             f"{name} is terminated",
             "it refuses producers permanently, and consumers end at its last message",
             "publish to another topic",
@@ -229,7 +229,7 @@ def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
     if stats.standby:
         yield Finding(
             NOTE,
-            Code.STANDBY,
+            FindingCode.STANDBY,
             f"{name} refuses producers: {stats.standby}",
             "it gets messages only by replication",
             "publish to the active cluster, or fail over",
@@ -239,7 +239,7 @@ def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
         holder = repr(stats.producers[0].name) if stats.producers else "another producer"
         yield Finding(
             NOTE,
-            Code.PRODUCERS_WAITING,
+            FindingCode.PRODUCERS_WAITING,
             f"{name} is held by {holder}, and exclusive access is awaited by"
             f" {counted(stats.waiting_producers, 'producer')}",
             "they cannot publish",
@@ -250,7 +250,7 @@ def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
     if stats.scheduled_messages and is_idle and not stats.outgoing.messages_per_second:
         yield Finding(
             NOTE,
-            Code.DELAYED_MESSAGES,
+            FindingCode.DELAYED_MESSAGES,
             f"{name} has only delayed messages: {stats.scheduled_messages:,}",
             f"the next is due in {duration((stats.next_due_ms - now_ms) / 1000)}"
             if stats.next_due_ms
@@ -278,7 +278,7 @@ def of_space(report: SpaceReport) -> Iterator[Finding]:
         is_retained = first.reason != "no_subscription"
         yield Finding(
             severity=NOTE,
-            code=Code.SPACE_KEPT,
+            code=FindingCode.SPACE_KEPT,
             problem=f"the space of {name} is not freed: {first.text}",
             effect=f"{size_bytes:,} bytes stay on the bookies",
             remedy="offload the older messages to an object store; or "
@@ -297,7 +297,7 @@ def outdated_configs(topic: str, missing: Mapping[str, object]) -> Finding:
     changes = [f"{policy}={str(value).lower()}" for policy, value in missing.items()]
     return Finding(
         severity=WARNING,
-        code=Code.CONFIGS_OUTDATED,
+        code=FindingCode.CONFIGS_OUTDATED,
         problem=f"an older release stored the Kafka configs of {name}, and ignored a part of them",
         effect="it keeps compacted records that Kafka would delete",
         remedy="set its configs again with Kafka's tools, or set these policies; both delete"
@@ -312,7 +312,7 @@ def without_figures(first: str, count: int) -> Finding:
     others = f" and {counted(count - 1, 'other topic')}" if count > 1 else ""
     return Finding(
         severity=NOTE,
-        code=Code.NOT_CHECKED,
+        code=FindingCode.NOT_CHECKED,
         problem=f"{name}{others} could not be checked: not loaded since the last owner ended",
         effect="totals are too low, and a backlog or a failure to load is not reported",
         remedy="wait while the brokers load them again, or examine each by its name",
@@ -325,7 +325,7 @@ def damaged(topic: str, reason: str) -> Finding:
     base = short_name(TopicName.parse(topic).base.full)
     return Finding(
         severity=CRITICAL,
-        code=Code.TOPIC_UNAVAILABLE,
+        code=FindingCode.TOPIC_UNAVAILABLE,
         problem=f"{short_name(topic)} cannot be loaded: {reason}",
         effect="its producers and consumers wait",
         remedy="a ledger that it needs is lost; if no bookie can bring it back, run"
@@ -338,7 +338,7 @@ def damaged(topic: str, reason: str) -> Finding:
 def unavailable(topic: str, reason: str) -> Finding:
     return Finding(
         severity=CRITICAL,
-        code=Code.TOPIC_UNAVAILABLE,
+        code=FindingCode.TOPIC_UNAVAILABLE,
         problem=f"{short_name(topic)} cannot be loaded: {reason}",
         effect="its producers and consumers wait",
         remedy="start the servers that are down",

@@ -13,7 +13,7 @@ from broker.service.doctor.findings import (
     LAGGING_S,
     NOTE,
     WARNING,
-    Code,
+    FindingCode,
     counted,
     magnetar,
     short_name,
@@ -30,7 +30,7 @@ NOTED_S: Final = 5
 SHOWN_CONSUMERS: Final = 3
 _REMEDY: Final = "make its producer commit it, or wait for its timeout; or abort it"
 _NOUNS: Final = {one.code: one.noun for one in (SUBSCRIPTION, GROUP, MQTT_SESSION)}
-_BLAME: Final = (Code.CONSUMERS_SLOW, Code.NOT_ACKNOWLEDGING, Code.GROUP_LAGS)
+_BLAME: Final = (FindingCode.CONSUMERS_SLOW, FindingCode.NOT_ACKNOWLEDGING, FindingCode.GROUP_LAGS)
 
 _Key = tuple[str, str]
 """The kind and the name of a subscription, group or session."""
@@ -93,7 +93,7 @@ class OpenTransactions:
         """Return whether a finding about a subscription is only the effect of a transaction."""
         if (SUBSCRIPTION.code, finding.subscription) not in self._explained:
             return False
-        if finding.code == Code.NO_CONSUMERS:  # a warning must not give way to a note
+        if finding.code == FindingCode.NO_CONSUMERS:  # a warning must not give way to a note
             return any(one.severity == WARNING for one in self.findings())
         return finding.code in _BLAME
 
@@ -134,7 +134,7 @@ def _finding(topic: str, name: str, problem: str, effect: str, severity: str = W
     namespace = f"{parsed.tenant}/{parsed.namespace}"
     return Finding(
         severity=severity,
-        code=Code.TRANSACTION_OPEN,
+        code=FindingCode.TRANSACTION_OPEN,
         problem=f"transaction {name!r} {problem}",
         effect=effect,
         remedy=_REMEDY,
@@ -169,7 +169,7 @@ def of_half_message(topic: str, oldest: Undecided, now_ms: int) -> Finding:
     namespace = f"{name.tenant}/{name.namespace}"
     return Finding(
         severity=WARNING,
-        code=Code.TRANSACTION_OPEN,
+        code=FindingCode.TRANSACTION_OPEN,
         problem=f"half message {oldest.message_id!r} of {short_name(name.full)} has been undecided"
         f" for {duration((now_ms - oldest.publish_time_ms) / 1000)}",
         effect="no consumer gets it, and it has no timeout",
@@ -191,17 +191,17 @@ def without_effects(findings: Sequence[Finding], of_features: Iterable[Finding])
     causes = {
         (one.subject, one.topic, one.subscription, one.effect): one
         for one in findings
-        if one.code == Code.TRANSACTION_OPEN
+        if one.code == FindingCode.TRANSACTION_OPEN
     }
     pending = {
         (one.topic, one.subscription)
         for one in of_features
-        if one.code == Code.TRANSACTION_OPEN and one.subscription
+        if one.code == FindingCode.TRANSACTION_OPEN and one.subscription
     }
     others = (
         one
         for one in findings
-        if one.code != Code.TRANSACTION_OPEN
+        if one.code != FindingCode.TRANSACTION_OPEN
         and not (one.code in _BLAME and (one.topic, _consumer_of(one)) in pending)
         and not any(_is_named_by(cause, one) for cause in causes.values())
     )
@@ -214,7 +214,7 @@ def _consumer_of(finding: Finding) -> str:
 
 def _is_named_by(cause: Finding, finding: Finding) -> bool:
     """Return whether a finding calls a device slow that a transaction holds back."""
-    if finding.code != Code.CONSUMERS_SLOW or finding.subject is None:
+    if finding.code != FindingCode.CONSUMERS_SLOW or finding.subject is None:
         return False
     named = _named(MQTT_SESSION.code, finding.subject.name)
     return cause.topic == finding.topic and named in cause.effect

@@ -16,8 +16,8 @@ from broker.service.gateway.group_puller import GroupPuller
 from broker.service.gateway.received_messages import first_that_fit
 from broker.service.gateway.values import (
     DEFAULT_RECEIVE_BYTES,
-    Received,
     ReceiveOptions,
+    ReceiveResult,
     check_count,
 )
 from magnetar.concurrency.together import all_done
@@ -60,7 +60,7 @@ class _Pool[Item]:
             self._count -= len(self._idle.popitem(last=False)[1])
 
 
-class Consumers:
+class GatewayConsumers:
     """Receives and settles messages on behalf of the current task's principal."""
 
     def __init__(self, connections: Connections, cluster_id: str, max_consumers: int) -> None:
@@ -75,7 +75,7 @@ class Consumers:
         subscription: str,
         wanted: ReceiveOptions,
         is_gone: Callable[[], bool],
-    ) -> Received:
+    ) -> ReceiveResult:
         """Lease messages. If `is_gone` says that the client has left, return them as unused."""
         key = (
             topic,
@@ -99,14 +99,14 @@ class Consumers:
             if messages is None or (not messages and wanted.wait_ms):
                 messages = await puller._pull(count, wanted.wait_ms, max_bytes)
         except EndOfTopic:
-            return Received(end_of_topic=True)
+            return ReceiveResult(end_of_topic=True)
         holder = LeaseHolder(puller.consumer_name, lease_id)
         ack_ids_of = partial(AckIds(self._cluster_id, topic, subscription).encode, holder)
         kept = [] if is_gone() else first_that_fit(max_bytes, messages, ack_ids_of)
         if unused := messages[len(kept) :]:
             await puller.give_back(unused)
         self._pullers.put(key, puller)
-        return Received(kept)
+        return ReceiveResult(kept)
 
     async def settle(
         self,

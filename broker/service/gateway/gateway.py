@@ -10,17 +10,17 @@ from broker.access.rules import CONSUME, PRODUCE, Resource
 from broker.api.requests import CredentialsEnded, LoginOutdated, NotServing, Principal
 from broker.selector.message_filter import parse_filter
 from broker.service.broker import Broker
-from broker.service.gateway.consumers import Consumers
+from broker.service.gateway.consumers import GatewayConsumers
 from broker.service.gateway.json_check import JsonCheck
-from broker.service.gateway.producers import Producers
+from broker.service.gateway.producers import GatewayProducers
 from broker.service.gateway.values import (
     DEFAULT_REDELIVERY_DELAY_MS,
     MAX_UINT32,
     Overloaded,
     Published,
     PublishRequest,
-    Received,
     ReceiveOptions,
+    ReceiveResult,
 )
 from broker.service.port_memory import REQUEST_COPIES
 from broker.topic.memory.share import Account
@@ -64,11 +64,11 @@ class Gateway:
         connections.channels.own_broker = own_broker
         self.broker = broker
         self.limits = broker.settings.gateway
-        self.producers = Producers(
+        self.producers = GatewayProducers(
             new_direct_client, broker.clock, self.limits, broker.memory.gateway
         )
         self.json_check = JsonCheck(broker.schemas, broker.clock)
-        self.consumers = Consumers(connections, cluster_id, self.limits.max_consumers)
+        self.consumers = GatewayConsumers(connections, cluster_id, self.limits.max_consumers)
         self._requests: set[GatewayRequest] = set()
         self._request_shares = ByteBudget(self.limits.max_requests)
         self._request_ended = Waiters()
@@ -236,7 +236,7 @@ class GatewayRequest:
 
     async def receive(
         self, wanted: ReceiveOptions, is_gone: Callable[[], bool] | None = None
-    ) -> Received:
+    ) -> ReceiveResult:
         """Lease messages. If a disconnect does not cancel the handler, `is_gone` must report it."""
         assert self._operation == CONSUME
         # The owner checks these too, but only after the lookup has created a missing topic.

@@ -106,7 +106,7 @@ class _Unsettled:
             budget.release(*self._share)
 
 
-class Producers:
+class GatewayProducers:
     """Opens producers on demand, and closes them when they are idle."""
 
     def __init__(

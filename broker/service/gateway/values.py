@@ -174,7 +174,7 @@ class ReceivedMessage(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Received:
+class ReceiveResult:
     """The result of a receive request."""
 
     messages: Sequence[ReceivedMessage] = ()

@@ -25,7 +25,7 @@ MAX_AGED_AT_ONCE: Final = 100
 """The number of topics whose ages a list reads before it responds."""
 
 
-class Consuming(NamedTuple):
+class LagSubject(NamedTuple):
     """A subscription, a member of a broadcast subscription, or a group."""
 
     kind: str
@@ -49,10 +49,10 @@ class Consuming(NamedTuple):
         return self.meter.read(self.totals, backlog)
 
 
-def of_loaded(topic: Topic) -> Iterator[Consuming]:
+def of_loaded(topic: Topic) -> Iterator[LagSubject]:
     for one in topic.state.subscriptions.values():
         messages = one.backlog_messages
-        yield Consuming(
+        yield LagSubject(
             kind=SUBSCRIPTION.code,
             name=one.name,
             backlog_messages=messages,
@@ -67,11 +67,11 @@ def of_loaded(topic: Topic) -> Iterator[Consuming]:
     yield from groups_of(topic)
 
 
-def groups_of(topic: Topic) -> Iterator[Consuming]:
+def groups_of(topic: Topic) -> Iterator[LagSubject]:
     if (groups := topic.features.get(Groups)) is not None:
         for hold in topic.holds.of_kind(GROUP):
             messages = topic.holds.backlog_messages(hold)
-            yield Consuming(
+            yield LagSubject(
                 kind=GROUP.code,
                 name=hold.name,
                 backlog_messages=messages,
@@ -83,13 +83,13 @@ def groups_of(topic: Topic) -> Iterator[Consuming]:
             )
 
 
-def of_unloaded(state: UnloadedState) -> Iterator[Consuming]:
+def of_unloaded(state: UnloadedState) -> Iterator[LagSubject]:
     """Yield those that had a backlog at the unload."""
     for backlog in state.backlogs:
-        yield Consuming(SUBSCRIPTION.code, *backlog)
+        yield LagSubject(SUBSCRIPTION.code, *backlog)
     for hold in state.holds:
         if hold.kind == GROUP.code:
-            yield Consuming(
+            yield LagSubject(
                 hold.kind,
                 hold.name,
                 hold.backlog_messages,

@@ -9,7 +9,7 @@ from broker.features.groups.api import Commit
 from broker.features.groups.records import OffsetsCommitted, OffsetsPending
 from broker.features.groups.store import GroupStore
 from broker.features.transactions.records import TransactionDecided
-from broker.service.restoring.plan import Plan, record_in
+from broker.service.restoring.plan import TopicRestorePlan, record_in
 from broker.service.restoring.stored_state import read_state
 from broker.topic.state.record_table import RecordTable
 from broker.topic.state.state_records import StateRecord
@@ -25,7 +25,7 @@ class Coordinators:
 
     def __init__(
         self,
-        plan: Plan,
+        plan: TopicRestorePlan,
         reader: BackupReader,
         table: RecordTable,
         on_damage: Callable[[str, str], None],

@@ -11,7 +11,7 @@ from broker.service.broker import Broker
 from broker.service.restoring.coordinators import Coordinators
 from broker.service.restoring.expiry import expiring_policies, stricter_policies
 from broker.service.restoring.partition_copy import CopyContext, Entries, PartitionCopy, Properties
-from broker.service.restoring.plan import Plan, choice_required, require_missing
+from broker.service.restoring.plan import TopicRestorePlan, choice_required, require_missing
 from broker.service.restoring.publication import Publication
 from broker.service.restoring.stored_state import earlier_state_note
 from ledger.backup.restore_reader import BackupReader, Retries
@@ -28,7 +28,7 @@ MAX_LOSSES: Final = 20
 """How many losses a restore names."""
 
 
-def expiry_notes(plan: Plan, now_ms: int) -> tuple[str, ...]:
+def expiry_notes(plan: TopicRestorePlan, now_ms: int) -> tuple[str, ...]:
     """Say what expires once the topic is restored. Raises InvalidArgument if nobody chose that."""
     if plan.policies.expiry_suspended:
         return ("Expiry is suspended. `magnetar doctor` shows how to resume it.",)
@@ -52,7 +52,7 @@ class Job:
         self,
         broker: Broker,
         store: MetadataStore,
-        plan: Plan,
+        plan: TopicRestorePlan,
         record: TopicRestoreRecord,
         version: int | None,
     ) -> None:

@@ -12,7 +12,7 @@ from broker.features.groups.records import GroupPassed, GroupPositioned, LagStar
 from broker.features.queues.records import QueueSet
 from broker.features.queues.ttl_history import TtlHistory
 from broker.service.restoring.coordinators import Coordinators
-from broker.service.restoring.plan import RESTORE_ALL, Plan
+from broker.service.restoring.plan import RESTORE_ALL, TopicRestorePlan
 from broker.service.restoring.state_copy import StateCopy
 from broker.service.restoring.stored_state import read_state
 from broker.topic.log.compacted_entry import BLOCK_VERSION, parse_block
@@ -49,7 +49,7 @@ _RestorableFeature = GroupPassed | GroupPositioned | LagStarted | TtlHistory
 class CopyContext:
     """What the copies of a topic's partitions share."""
 
-    plan: Plan
+    plan: TopicRestorePlan
     reader: BackupReader
     table: RecordTable
     coordinators: Coordinators

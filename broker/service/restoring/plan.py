@@ -54,7 +54,7 @@ class Request:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class TopicRestorePlan:
     """A topic in a backup, and the settings of its copy."""
 
     request: Request
@@ -105,7 +105,7 @@ def record_in(nodes: Mapping[str, bytes], name: TopicName) -> AnyTopicRecord | N
     return with_pages(record, nodes) if isinstance(record, TopicRecord) else record
 
 
-async def plan_restore(broker: Broker, store: MetadataStore, request: Request) -> Plan:
+async def plan_restore(broker: Broker, store: MetadataStore, request: Request) -> TopicRestorePlan:
     """Return the plan, or raise an error that tells the operator what to do instead."""
     _check_name(request.source)
     _check_name(request.target)
@@ -122,7 +122,7 @@ async def plan_restore(broker: Broker, store: MetadataStore, request: Request) -
         )
     added = await _added_policies(store, request, manifest.nodes, inherited)
     already_set = {name: getattr(inherited, name) for name in inherited.set_anywhere}
-    plan = Plan(
+    plan = TopicRestorePlan(
         request=request,
         summary=summary,
         nodes=manifest.nodes,
@@ -250,7 +250,7 @@ async def _schemas(
     return replace(history, registrations=valid)
 
 
-async def _check_limits(broker: Broker, plan: Plan) -> None:
+async def _check_limits(broker: Broker, plan: TopicRestorePlan) -> None:
     target = plan.request.target
     if plan.partitions:
         check_partitions_keep_order(target, plan.policies, plan.partitions)

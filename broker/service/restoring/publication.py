@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from broker.service.broker import Broker
 from broker.service.restoring.partition_copy import PartitionCopy
-from broker.service.restoring.plan import Plan
+from broker.service.restoring.plan import TopicRestorePlan
 from magnetar.concurrency.together import for_each
 from magnetar.errors import NotFound, ResourceExists
 from magnetar.ids import LedgerId
@@ -45,7 +45,10 @@ class Publication:
         self._subscriptions = SubscriptionRepository(store)
 
     async def create(
-        self, plan: Plan, copies: Sequence[PartitionCopy], confirm: Callable[[], Awaitable[None]]
+        self,
+        plan: TopicRestorePlan,
+        copies: Sequence[PartitionCopy],
+        confirm: Callable[[], Awaitable[None]],
     ) -> None:
         """Create the topic. `confirm` must fail if another broker has taken the restore over."""
 

@@ -9,7 +9,7 @@ from broker.access.context import acting_as
 from broker.api.requests import SYSTEM
 from broker.service.broker import Broker
 from broker.service.restoring.job import Job, expiry_notes
-from broker.service.restoring.plan import Plan, Request, plan_restore
+from broker.service.restoring.plan import Request, TopicRestorePlan, plan_restore
 from broker.service.restoring.publication import Publication
 from ledger.backup.restore_reader import DAMAGE
 from magnetar.admin.backup_values import TopicRestore
@@ -39,7 +39,7 @@ class TopicRestores:
         self._records = TopicRestoreRepository(store)
         self._starting = asyncio.Lock()
         self._changed = asyncio.Event()
-        self._accepted: tuple[TopicRestoreRecord, Plan] | None = None
+        self._accepted: tuple[TopicRestoreRecord, TopicRestorePlan] | None = None
         self._errors: dict[int, str] = {}
         """Why this broker's last restore has failed, by its start."""
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from broker.topic.dispatch.dead_letter_port import DeadLetters
 from broker.topic.dispatch.host import DispatchHost
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from magnetar.errors import InvalidFrame, MagnetarError
 from tenants.policies import TopicPolicies
 

@@ -17,7 +17,7 @@ from enum import Enum, auto
 from heapq import heappop, heappush
 from typing import Final, NamedTuple
 
-from broker.topic.dispatch.key_phase import TRANSITIONS, Phase, Step
+from broker.topic.dispatch.key_phase import TRANSITIONS, KeyEvent, Phase
 from broker.topic.dispatch.masks import set_bits
 from broker.topic.dispatch.range_slots import RangeSlots, range_slot_of
 from broker.topic.dispatch.sticky_slots import StickySlots, slot_of
@@ -30,7 +30,7 @@ class _Nowhere(Enum):
 
 
 NOWHERE: Final = _Nowhere.NOW
-FIRST_SENT: Final = TRANSITIONS[Phase.IDLE, Step.SENT_TO_OWNER]
+FIRST_SENT: Final = TRANSITIONS[Phase.IDLE, KeyEvent.SENT_TO_OWNER]
 
 
 class KeyState[C: Hashable, T]:
@@ -249,7 +249,7 @@ class KeyOrder[C: Hashable, T]:
         ordinal = heappop(state.waiting)[0]
         if self.sticky:
             owner = self._slots.owner(state.slot)
-            step = Step.SENT_TO_OWNER if owner is consumer else Step.SENT_TO_ANOTHER
+            step = KeyEvent.SENT_TO_OWNER if owner is consumer else KeyEvent.SENT_TO_ANOTHER
             state.phase = TRANSITIONS[state.phase, step]
             state.version = self._slots.version
             state.consumer = consumer
@@ -390,7 +390,7 @@ class KeyOrder[C: Hashable, T]:
         if state.in_flight:
             return False
         if self.sticky:
-            state.phase = TRANSITIONS[state.phase, Step.LAST_SETTLED]
+            state.phase = TRANSITIONS[state.phase, KeyEvent.LAST_SETTLED]
             state.must_drain = False
         return True
 
@@ -452,12 +452,12 @@ class KeyOrder[C: Hashable, T]:
         owner = self._slots.owner(state.slot)
         is_owner = owner is state.consumer
         if not is_owner and self._moves_at_once(state, owner):
-            state.phase = TRANSITIONS[state.phase, Step.MOVED_AT_ONCE]
+            state.phase = TRANSITIONS[state.phase, KeyEvent.MOVED_AT_ONCE]
             state.consumer = owner
         elif state.phase is Phase.FLOWING and not is_owner:
-            state.phase = TRANSITIONS[state.phase, Step.MOVED_AWAY]
+            state.phase = TRANSITIONS[state.phase, KeyEvent.MOVED_AWAY]
         elif state.phase is Phase.DRAINING and is_owner:
-            state.phase = TRANSITIONS[state.phase, Step.MOVED_BACK]
+            state.phase = TRANSITIONS[state.phase, KeyEvent.MOVED_BACK]
 
     def _moves_at_once(self, state: KeyState[C, T], owner: C | None) -> bool:
         if state.phase is Phase.IDLE or state.must_drain or owner is None or state.consumer is None:

@@ -19,7 +19,7 @@ class Phase(IntEnum):
     """
 
 
-class Step(IntEnum):
+class KeyEvent(IntEnum):
     """An event that changes a key's phase."""
 
     SENT_TO_OWNER = auto()
@@ -35,15 +35,15 @@ class Step(IntEnum):
     """The key was reassigned between two consumers that allow out-of-order delivery."""
 
 
-TRANSITIONS: Mapping[tuple[Phase, Step], Phase] = {
-    (Phase.IDLE, Step.SENT_TO_OWNER): Phase.FLOWING,
-    (Phase.IDLE, Step.SENT_TO_ANOTHER): Phase.DRAINING,
-    (Phase.FLOWING, Step.SENT_TO_OWNER): Phase.FLOWING,
-    (Phase.FLOWING, Step.LAST_SETTLED): Phase.IDLE,
-    (Phase.FLOWING, Step.MOVED_AWAY): Phase.DRAINING,
-    (Phase.FLOWING, Step.MOVED_AT_ONCE): Phase.FLOWING,
-    (Phase.DRAINING, Step.MOVED_AT_ONCE): Phase.FLOWING,
-    (Phase.DRAINING, Step.LAST_SETTLED): Phase.IDLE,
-    (Phase.DRAINING, Step.MOVED_BACK): Phase.FLOWING,
+TRANSITIONS: Mapping[tuple[Phase, KeyEvent], Phase] = {
+    (Phase.IDLE, KeyEvent.SENT_TO_OWNER): Phase.FLOWING,
+    (Phase.IDLE, KeyEvent.SENT_TO_ANOTHER): Phase.DRAINING,
+    (Phase.FLOWING, KeyEvent.SENT_TO_OWNER): Phase.FLOWING,
+    (Phase.FLOWING, KeyEvent.LAST_SETTLED): Phase.IDLE,
+    (Phase.FLOWING, KeyEvent.MOVED_AWAY): Phase.DRAINING,
+    (Phase.FLOWING, KeyEvent.MOVED_AT_ONCE): Phase.FLOWING,
+    (Phase.DRAINING, KeyEvent.MOVED_AT_ONCE): Phase.FLOWING,
+    (Phase.DRAINING, KeyEvent.LAST_SETTLED): Phase.IDLE,
+    (Phase.DRAINING, KeyEvent.MOVED_BACK): Phase.FLOWING,
 }
 """The next phase for each phase and event. Any other combination is a bug, and raises KeyError."""

@@ -14,7 +14,7 @@ _OTHER_MESSAGE = "a message with another payload, key or tag is stored with that
 _OTHER_TRANSACTION = "that id was used in another transaction, or only once in a transaction"
 
 
-class Comparison:
+class RepeatComparison:
     """The verdicts on the messages of `sent` whose ids are at most `highest`.
 
     Call `add` with each remembered batch that overlaps them. Messages with ids below

@@ -3,7 +3,7 @@
 from typing import Final
 
 from broker.topic.publishing.host import TopicCounters
-from broker.topic.state.deduplication import Source
+from broker.topic.state.deduplication import ProducerState
 from magnetar.admin.topic_values import DuplicateStats
 from magnetar.runtime.clock import Clock
 
@@ -25,7 +25,9 @@ class Duplicates:
     def _is_recent(self, stats: DuplicateStats) -> bool:
         return self._clock.wall_ms() - stats.last_time_ms <= KEPT_MS
 
-    def add(self, source: Source, first: int, count: int, highest: int, *, is_same: bool) -> None:
+    def add(
+        self, source: ProducerState, first: int, count: int, highest: int, *, is_same: bool
+    ) -> None:
         """Count messages from the sequence id `first` on. `is_same` says that all were compared."""
         self._counters.duplicate_batches += 1
         if source.automatic:  # no other producer can have had the name

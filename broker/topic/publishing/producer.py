@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from broker.api.requests import Access, CredentialsEnded, OnEnded, OnReceipts, Receipt
 from broker.topic.publishing.host import PublishingHost
-from broker.topic.state.deduplication import Deduplication, Source
+from broker.topic.state.deduplication import Deduplication, ProducerState
 from broker.topic.state.producer_access import ProducerGrant
 from magnetar.errors import MagnetarError
 from metadata.layouts import Layout
@@ -69,7 +69,7 @@ class Producer:
         self,
         *,
         topic: PublishingHost,
-        source: Source,
+        source: ProducerState,
         grant: ProducerGrant,
         reply: OnReceipts,
         ended: OnEnded,
@@ -152,7 +152,7 @@ class Producer:
         if unstored is not None and unstored is not self.receipts[-1]:
             self.drops_waiting = True  # batches are decided in order, so those are all later
 
-    def source_for(self, *, delayed: bool) -> Source:
+    def source_for(self, *, delayed: bool) -> ProducerState:
         """Return the state by which this producer's delayed or other batches are deduplicated."""
         return self._in_schedule.counterpart(self.source) if delayed else self.source
 

@@ -10,7 +10,12 @@ from collections.abc import Callable
 
 from broker.api.requests import Access
 from broker.topic.on_done import OnDone
-from broker.topic.state.producer_access import AccessState, Decision, ProducerAccess, ProducerGrant
+from broker.topic.state.producer_access import (
+    AccessDecision,
+    AccessState,
+    ProducerAccess,
+    ProducerGrant,
+)
 from broker.topic.state.state_records import StateRecord, TopicEpoch
 from magnetar.concurrency.shielded import shield
 from magnetar.errors import ConnectionFailed, MagnetarError, ProducerBusy
@@ -80,7 +85,7 @@ class ProducerAdmission:
                 "the topic is briefly reserved for a producer that is reconnecting with new"
                 f" credentials (setting exclusive_return_s); try again (cause: {error})"
             ) from None
-        if entered.decision is Decision.GRANTED:
+        if entered.decision is AccessDecision.GRANTED:
             self.forget_displaced()
         elif before.claimant:
             timer = asyncio.get_running_loop().call_later(self._grace_s, self.forget_displaced)
@@ -89,7 +94,7 @@ class ProducerAdmission:
             if entered.fenced:
                 self._end_fenced(entered.fenced)
                 self._wake(entered.fenced)
-            if entered.decision is Decision.QUEUED:
+            if entered.decision is AccessDecision.QUEUED:
                 access.waiting()
                 await self._turn(grant)
             self._release(name)

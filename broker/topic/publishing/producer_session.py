@@ -14,7 +14,7 @@ from broker.topic.publishing.producer import OnClosed, Producer
 from broker.topic.publishing.renumbering import Renumbering
 from broker.topic.publishing.throttle import PublishThrottle
 from broker.topic.publishing.unordered_ids import Content
-from broker.topic.state.deduplication import Deduplication, Source
+from broker.topic.state.deduplication import Deduplication, ProducerState
 from broker.topic.state.producer_access import ProducerGrant
 from ledger.offload.waiting import StoreUnavailable, limited_wait
 from magnetar.admin.connection_values import ClientInfo
@@ -24,7 +24,7 @@ from magnetar.runtime.network import Buffer
 from metadata.layouts import Layout
 from serverlib.next_turn import NextTurn
 
-Sources = tuple[Source, ...]
+Sources = tuple[ProducerState, ...]
 _log = logging.getLogger(__name__)
 
 
@@ -54,7 +54,7 @@ class ProducerSession(Producer):
         self,
         *,
         topic: PublishingHost,
-        source: Source,
+        source: ProducerState,
         grant: ProducerGrant,
         reply: OnReceipts,
         ended: OnEnded,

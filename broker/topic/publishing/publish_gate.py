@@ -19,7 +19,7 @@ Refuse = Callable[[MagnetarError], None]
 """Reports the error of one batch to its producer."""
 
 
-class Quota(Protocol):
+class GateQuota(Protocol):
     """The members of a topic's backlog quota that `PublishGate` uses."""
 
     @property
@@ -43,7 +43,7 @@ class PublishGate:
     """
 
     def __init__(
-        self, log: TopicLog, quota: Quota, tenant: TenantQuota, release: Callable[[], None]
+        self, log: TopicLog, quota: GateQuota, tenant: TenantQuota, release: Callable[[], None]
     ) -> None:
         self._log = log
         self._release = release

@@ -16,14 +16,14 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.publishing.appending import Appending
 from broker.topic.publishing.backpressure import Backpressure
 from broker.topic.publishing.batch import Batch
-from broker.topic.publishing.comparison import Comparison
+from broker.topic.publishing.comparison import RepeatComparison
 from broker.topic.publishing.duplicates import Duplicates
 from broker.topic.publishing.originals import Originals
 from broker.topic.publishing.producer import Producer
 from broker.topic.publishing.replacements import Replacements
 from broker.topic.schedule.keys.naming import keys_of
 from broker.topic.schedule.schedule import Schedule
-from broker.topic.state.deduplication import Source
+from broker.topic.state.deduplication import ProducerState
 from broker.topic.state.state_records import StoredBatch
 from magnetar.entry import EntryHeader, EntryView, transaction_of
 from magnetar.errors import (
@@ -77,7 +77,7 @@ class Resends:
         self._duplicates = duplicates
         self._queues: dict[Producer, _Queue] = {}
 
-    def take(self, batch: Batch, source: Source) -> bool:
+    def take(self, batch: Batch, source: ProducerState) -> bool:
         """Return whether the batch has a used sequence id, and if so complete its receipt.
 
         If an original is still being written, the receipt waits for that write.
@@ -104,7 +104,7 @@ class Resends:
                 queue.task.cancel()
             self._hold(-sum(len(one.body) for one in queue.resends))
 
-    def _stored(self, resend: _Resend, source: Source) -> None:
+    def _stored(self, resend: _Resend, source: ProducerState) -> None:
         batch, session = resend.batch, resend.batch.session
         resend.stored = source.overlapping(batch.first, min(batch.last, resend.highest))
         resend.remembered_from = source.remembered_from
@@ -147,7 +147,7 @@ class Resends:
         transaction_id = transaction_of(resend.body, batch.header)
         try:
             sent = EntryView(resend.body, verify=False)
-            comparison = Comparison(sent, resend.highest, resend.remembered_from)
+            comparison = RepeatComparison(sent, resend.highest, resend.remembered_from)
             for one in stored:
                 if one.transaction_id == transaction_id:
                     comparison.add(one, await originals.read(one, delayed=batch.header.delayed))

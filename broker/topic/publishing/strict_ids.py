@@ -9,13 +9,13 @@ from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Final
 
-from broker.topic.state.deduplication import Source
+from broker.topic.state.deduplication import ProducerState
 from magnetar.errors import MagnetarError
 
 WRAP: Final = 1 << 31
 EPOCH_UNIT: Final = 1 << 47
 
-_LAST_PUSHED: Final[Callable[[Source], int]] = attrgetter("last_pushed")
+_LAST_PUSHED: Final[Callable[[ProducerState], int]] = attrgetter("last_pushed")
 
 
 class OutOfOrder(MagnetarError):
@@ -26,11 +26,11 @@ class StaleEpoch(MagnetarError):
     """The producer has stored a batch with a higher epoch."""
 
 
-def last_pushed(sources: Sequence[Source]) -> int:
+def last_pushed(sources: Sequence[ProducerState]) -> int:
     return sources[0].last_pushed if len(sources) == 1 else max(map(_LAST_PUSHED, sources))
 
 
-def predates_restore(sources: Sequence[Source], restored_below: int) -> bool:
+def predates_restore(sources: Sequence[ProducerState], restored_below: int) -> bool:
     """Return whether the producer has sent nothing since the restore that ended at this ledger."""
     return restored_below > 0 and not any(
         source.in_flight or (source.confirmed and source.confirmed[-1].ledger_id >= restored_below)
@@ -39,7 +39,7 @@ def predates_restore(sources: Sequence[Source], restored_below: int) -> bool:
 
 
 def strict_range(
-    sources: Sequence[Source], epoch: int, first: int, count: int, *, may_skip: bool = False
+    sources: Sequence[ProducerState], epoch: int, first: int, count: int, *, may_skip: bool = False
 ) -> tuple[int, int]:
     """Return the sequence ids of a new or resent batch. Raises OutOfOrder or StaleEpoch.
 
@@ -63,7 +63,7 @@ def strict_range(
     raise OutOfOrder(f"sequence number {first:,} is out of order; expected {expected:,}")
 
 
-def has_batch_from(source: Source, epoch: int, first: int) -> bool:
+def has_batch_from(source: ProducerState, epoch: int, first: int) -> bool:
     """Return whether a remembered or pending batch begins with this sequence number."""
     start = source.last_pushed - (source.last_pushed - first) % WRAP
     return start // EPOCH_UNIT == epoch >= 0 and (
@@ -72,7 +72,7 @@ def has_batch_from(source: Source, epoch: int, first: int) -> bool:
     )
 
 
-def _has_batch(source: Source, ids: tuple[int, int]) -> bool:
+def _has_batch(source: ProducerState, ids: tuple[int, int]) -> bool:
     return any((one.first, one.last) == ids for one in source.in_flight) or any(
         (one.first_sequence_id, one.last_sequence_id) == ids for one in source.overlapping(*ids)
     )

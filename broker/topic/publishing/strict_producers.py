@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from broker.topic.log.holes import LOST
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.publishing.strict_ids import EPOCH_UNIT, WRAP
-from broker.topic.state.deduplication import Deduplication, Source
+from broker.topic.state.deduplication import Deduplication, ProducerState
 from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.entry import parse_header, parse_prefix
 from magnetar.errors import InvalidArgument
@@ -55,11 +55,11 @@ async def describe_producers(
     return [*found.values()]
 
 
-def _last_entry(source: Source) -> tuple[int, int]:
+def _last_entry(source: ProducerState) -> tuple[int, int]:
     return source.confirmed[-1].ledger_id, source.confirmed[-1].entry_id
 
 
-async def _last_time_ms(log: TopicLog, source: Source) -> int:
+async def _last_time_ms(log: TopicLog, source: ProducerState) -> int:
     with suppress(InvalidArgument, StoreUnavailable, *LOST), short_wait():
         entry = await log.entry_at(*_last_entry(source))
         return parse_header(parse_prefix(entry.body)[1]).publish_time_ms

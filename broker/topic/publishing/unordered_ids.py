@@ -8,7 +8,7 @@ be part of the same transaction, or both of none, because it may have been abort
 
 from typing import NamedTuple
 
-from broker.topic.state.deduplication import Source
+from broker.topic.state.deduplication import ProducerState
 
 
 class Content(NamedTuple):
@@ -34,7 +34,7 @@ class UnorderedIds:
 
     def range_of(
         self,
-        source: Source,
+        source: ProducerState,
         first: int,
         last: int,
         count: int,

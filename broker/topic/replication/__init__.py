@@ -28,7 +28,7 @@ Modules, in reading order:
 - `schema_versions`: gives replicated batches the schema versions of the receiving cluster.
 - `selection`: chooses the messages to send
 - `cursor_changes`: finds the acknowledgements to send
-- `withholding`: delays the acknowledgement of a dead-lettered or redriven message for its copy
+- `held_acknowledgements`: delays the acknowledgement of a moved message until its copy is safe
 - `redrive_sites`: keeps two sites from redriving the same dead letters
 - `receiver`: stores the messages that peers send
 - `shared_subscriptions`: applies the subscription updates that peers send

@@ -11,7 +11,7 @@ from functools import partial
 
 from broker.topic.replication.holdings import Holdings
 from broker.topic.replication.replica import Replica
-from broker.topic.replication.routes import Route
+from broker.topic.replication.routes import ReplicationRoute
 from broker.topic.replication.suppliers import Suppliers
 from broker.topic.state.origin_map import (
     HERE,
@@ -30,7 +30,7 @@ from tenants.policies import ReplicationStart
 _log = logging.getLogger(__name__)
 
 
-class Comparison:
+class PeerComparison:
     """Compares the local topic with a peer cluster's copy, to find the messages that the peer
     lacks.
 
@@ -42,7 +42,11 @@ class Comparison:
     """
 
     def __init__(
-        self, replica: Replica, route: Route, suppliers: Suppliers, departed: Collection[str]
+        self,
+        replica: Replica,
+        route: ReplicationRoute,
+        suppliers: Suppliers,
+        departed: Collection[str],
     ) -> None:
         self._replica = replica
         self._route = route
@@ -310,7 +314,7 @@ class Comparison:
                 yield OriginRun(0, end - first, ledger, first)
 
 
-def is_unsupplied(origin: str, route: Route, suppliers: Suppliers) -> bool:
+def is_unsupplied(origin: str, route: ReplicationRoute, suppliers: Suppliers) -> bool:
     """Return whether no cluster sends a third cluster's messages to the peer in the normal way."""
     cluster = cluster_of(origin)
     return not (route.carries(origin) or cluster in (HERE, route.peer) or cluster in suppliers)

@@ -13,7 +13,7 @@ from broker.topic.log.epoch_gate import EpochGate, EpochWait
 from broker.topic.log.log_reader import LogReader
 from broker.topic.replication.link import TopicShape
 from broker.topic.replication.replica import Replica
-from broker.topic.replication.routes import Route
+from broker.topic.replication.routes import ReplicationRoute
 from broker.topic.state.origin_map import cluster_of
 from magnetar.errors import MagnetarError
 from magnetar.links.backoff import Backoff
@@ -39,7 +39,7 @@ class LayoutOrder:
     """Decides when one link passes the marks of its partition."""
 
     def __init__(
-        self, replica: Replica, route: Route, reader: LogReader, wake: Callable[[], None]
+        self, replica: Replica, route: ReplicationRoute, reader: LogReader, wake: Callable[[], None]
     ) -> None:
         self._replica = replica
         self._route = route
@@ -84,7 +84,7 @@ def named_versions(replica: Replica, mark: LayoutMark) -> dict[str, int]:
     return named
 
 
-def shared_versions(replica: Replica, route: Route, mark: LayoutMark) -> Versions:
+def shared_versions(replica: Replica, route: ReplicationRoute, mark: LayoutMark) -> Versions:
     """Return the versions of a mark that the peer does not get from a third cluster.
 
     A compacted topic keeps values from all epochs, so it also passes on the resizes of the peer

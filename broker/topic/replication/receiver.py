@@ -27,7 +27,7 @@ from broker.topic.replication.suppliers import Suppliers
 from broker.topic.schedule.keys.naming import keys_of
 from broker.topic.state.cursor import full_mask
 from broker.topic.state.origin_map import HERE, OriginLedger, cluster_of, place_of
-from broker.topic.state.replication_records import Received
+from broker.topic.state.replication_records import ReceivedFromPeers
 from broker.topic.state.replication_state import DUE, Copied
 from broker.topic.traffic import TrafficCounter
 from ledger.position import Position
@@ -365,12 +365,12 @@ class Receiver:
                 await self._subscriptions.complete(update)
             if frame.subscriptions or frame.complete_until_ms:
                 times = tuple(sorted(frame.complete_until_ms.items()))
-                await self._replica.record_durably(Received((), times))
+                await self._replica.record_durably(ReceivedFromPeers((), times))
             self._follow_refill(sender, frame)
             confirmed += 1
             states = [await delayed_state(self._replica, span) for span in frame.describe_delayed]
             if states:  # a former owner must not answer
-                await self._replica.record_durably(Received((), ()))
+                await self._replica.record_durably(ReceivedFromPeers((), ()))
             reply = pb.ReplicateReply(confirmed_frames=confirmed, delayed_states=states)
             is_heartbeat = not (frame.copies or frame.subscriptions or states)
             await link.write(b"" if is_heartbeat else reply.SerializeToString())

@@ -7,13 +7,13 @@ from dataclasses import replace
 from typing import Final
 
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.replication.comparison import Comparison, is_unsupplied
+from broker.topic.replication.comparison import PeerComparison, is_unsupplied
 from broker.topic.replication.cursor_changes import CursorChanges
 from broker.topic.replication.layout_order import shape_of
 from broker.topic.replication.link import OutboundLink, outdated_peer
 from broker.topic.replication.paced_link import PacedLink
 from broker.topic.replication.replica import Replica, until_first_ends
-from broker.topic.replication.routes import Route
+from broker.topic.replication.routes import ReplicationRoute
 from broker.topic.replication.schedule_comparison import ScheduleComparison
 from broker.topic.replication.selection import Selection
 from broker.topic.replication.sender import PendingFrame, Sender
@@ -82,7 +82,7 @@ class Replicator:
     def __init__(
         self,
         replica: Replica,
-        route: Route,
+        route: ReplicationRoute,
         suppliers: Suppliers,
         values_changed: Callable[[], None],
     ) -> None:
@@ -172,7 +172,7 @@ class Replicator:
         self._advance(TopicPosition(await replica.first_ordinal()))
         await self._inspect_backlog()
         await self.check_missed()
-        comparison = Comparison(replica, self._route, self._suppliers, self.departed)
+        comparison = PeerComparison(replica, self._route, self._suppliers, self.departed)
         departures = self._suppliers.departures()
         began_ms = replica.clock.wall_ms()
         try:

@@ -29,14 +29,14 @@ Ask = Callable[[Sequence[pb.Span]], Awaitable[Sequence[pb.DelayedState]]]
 _log = logging.getLogger(__name__)
 
 
-class _Waiting(NamedTuple):
+class _WaitingMessage(NamedTuple):
     mark: ScheduleMark
     place: SchedulePlace
     deliver_at_ms: int
 
 
 class _Page(NamedTuple):
-    states: dict[_Waiting, pb.DelayedState]
+    states: dict[_WaitingMessage, pb.DelayedState]
     end: ScheduleMark
     is_last: bool
 
@@ -168,7 +168,7 @@ class ScheduleComparison:
             )
         return _Page(dict(zip(spans, states, strict=True)), page[-1][0], len(page) < PAGE_MESSAGES)
 
-    async def _apply(self, states: dict[_Waiting, pb.DelayedState], first_new: int) -> None:
+    async def _apply(self, states: dict[_WaitingMessage, pb.DelayedState], first_new: int) -> None:
         """Take the peer's states. A message that was moved since `first_new` keeps its time."""
         cancelled = [message.place for message, state in states.items() if state.is_cancelled]
         await self._schedule.cancel(cancelled)
@@ -178,7 +178,7 @@ class ScheduleComparison:
             if message.mark.sequence < first_new
         )
 
-    async def _move(self, message: _Waiting, state: pb.DelayedState) -> None:
+    async def _move(self, message: _WaitingMessage, state: pb.DelayedState) -> None:
         time_ms = state.deliver_at_ms
         if state.is_delivered:
             time_ms = min(message.deliver_at_ms, self._replica.clock.wall_ms())
@@ -188,8 +188,8 @@ class ScheduleComparison:
             await self._schedule.move(message.place, time_ms, local, only_from=message.mark)
 
 
-def _waiting(mark: ScheduleMark, due: Due) -> _Waiting:
-    return _Waiting(mark, due.name, due.view.deliver_at_ms(due.batch_index))
+def _waiting(mark: ScheduleMark, due: Due) -> _WaitingMessage:
+    return _WaitingMessage(mark, due.name, due.view.deliver_at_ms(due.batch_index))
 
 
 async def delayed_state(replica: Replica, span: pb.Span) -> pb.DelayedState:

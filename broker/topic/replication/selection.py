@@ -12,7 +12,7 @@ from typing import Final
 
 from broker.topic.log.stored_entry import AbortedEntry, StoredEntry
 from broker.topic.replication.replica import Replica
-from broker.topic.replication.routes import Route
+from broker.topic.replication.routes import ReplicationRoute
 from broker.topic.schedule.records import (
     BatchScheduled,
     Moved,
@@ -62,7 +62,7 @@ class Selection:
     Each `add_*` method adds messages to a frame and returns how many it added.
     """
 
-    def __init__(self, replica: Replica, route: Route) -> None:
+    def __init__(self, replica: Replica, route: ReplicationRoute) -> None:
         self._replica = replica
         self._state = replica.state
         self._route = route

@@ -13,7 +13,7 @@ from broker.topic.replication.cursor_changes import CursorChanges, OnConfirmed
 from broker.topic.replication.layout_order import LayoutOrder
 from broker.topic.replication.paced_link import PacedLink
 from broker.topic.replication.replica import Replica, until_first_ends
-from broker.topic.replication.routes import Route
+from broker.topic.replication.routes import ReplicationRoute
 from broker.topic.replication.schema_versions import SentSchemas
 from broker.topic.replication.selection import Selection
 from broker.topic.schedule.records import Cancelled, decode_schedule_record
@@ -99,7 +99,7 @@ class Sender:
     def __init__(
         self,
         replica: Replica,
-        route: Route,
+        route: ReplicationRoute,
         link: PacedLink,
         selection: Selection,
         changes: CursorChanges,

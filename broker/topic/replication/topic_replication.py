@@ -9,6 +9,7 @@ from typing import Final
 
 from broker.topic.log.holes import Hole
 from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.replication.held_acknowledgements import HeldAcknowledgements, ReadStats
 from broker.topic.replication.link import ReplicationLink, outdated_peer
 from broker.topic.replication.own_ids import begin_offset, next_offset
 from broker.topic.replication.paced_link import JoiningLink
@@ -16,7 +17,7 @@ from broker.topic.replication.receiver import Receiver
 from broker.topic.replication.redrive_sites import RedriveSites
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.replicator import Replicator
-from broker.topic.replication.routes import Route, routes_of
+from broker.topic.replication.routes import ReplicationRoute, routes_of
 from broker.topic.replication.shared_subscriptions import SharedSubscriptions
 from broker.topic.replication.value_receiver import ValueReceiver
 from broker.topic.replication.withdrawn_ids import (
@@ -25,14 +26,13 @@ from broker.topic.replication.withdrawn_ids import (
     withdraw_at_load,
     withdraw_missing,
 )
-from broker.topic.replication.withholding import ReadStats, Withholding
 from broker.topic.state.origin_map import OriginRun, cluster_of, key_after
 from broker.topic.state.replication_records import (
     TRUNCATED,
     DeadLettersShared,
     LedgerOffset,
     PeerCursor,
-    Received,
+    ReceivedFromPeers,
     TopicPosition,
 )
 from broker.topic.state.state_records import ForwardPlanned
@@ -64,8 +64,8 @@ class TopicReplication:
         replica.on_group_change = self._group_changed
         self.subscriptions = SharedSubscriptions(replica)
         self.receiver = Receiver(replica, self.subscriptions)
-        self._replicators: dict[Route, Replicator] = {}
-        self._withholding = Withholding(
+        self._replicators: dict[ReplicationRoute, Replicator] = {}
+        self._held_acknowledgements = HeldAcknowledgements(
             replica, read_stats, self._has_link, self._send_acknowledgements_soon
         )
         self._starting: asyncio.Task[None] | None = None
@@ -75,7 +75,7 @@ class TopicReplication:
         self._one_way = False
 
     @property
-    def routes(self) -> list[Route]:
+    def routes(self) -> list[ReplicationRoute]:
         if not self._replica.log.managed.persistent:
             return []
         return routes_of(self._topic.policies, self._replica.site.peers.own_name)
@@ -205,7 +205,7 @@ class TopicReplication:
                 )
         for subscription in self._replica.ledger.subscriptions.values():
             self.subscribed(subscription, requested=False)
-        self._withholding.resume()
+        self._held_acknowledgements.resume()
 
     def _share_dead_letters(self) -> None:
         """At a load, go back to the dead letters that release 0.6 has passed without sending."""
@@ -220,7 +220,7 @@ class TopicReplication:
                 )
         self._replica.record(DeadLettersShared())
 
-    def _close_ring(self, routes: list[Route]) -> None:
+    def _close_ring(self, routes: list[ReplicationRoute]) -> None:
         """Give the cursor of an unlisted cluster to the cluster that follows it in the ring.
 
         The first link then finds what the unlisted cluster has confirmed but not passed on (G9).
@@ -269,7 +269,7 @@ class TopicReplication:
         refuse_if_undecided(self._replica)
         with closing(JoiningLink(link, self._replica)) as joining:
             if not opening.HasField("values"):
-                await self._replica.record_durably(Received((), ((opening.sender, 0),)))
+                await self._replica.record_durably(ReceivedFromPeers((), ((opening.sender, 0),)))
                 await self.receiver.serve(opening, joining)
             else:
                 await ValueReceiver(self._replica, opening, self._values_changed).serve(joining)
@@ -280,7 +280,7 @@ class TopicReplication:
                 pending.cancel()
         for replicator in self._replicators.values():
             replicator.stop()
-        self._withholding.close()
+        self._held_acknowledgements.close()
         self.receiver.close()
 
     # --- events of the topic
@@ -327,7 +327,7 @@ class TopicReplication:
     def forwarded(self, plan: ForwardPlanned) -> None:
         """Withhold the coming acknowledgements of messages that were copied to a topic (G18)."""
         if plan.name in self.subscriptions and self.routes and self._replica.is_listed:
-            self._withholding.add(plan.name, plan.target, plan.parts)
+            self._held_acknowledgements.add(plan.name, plan.target, plan.parts)
 
     def _group_changed(self) -> None:
         self._replica.site.on_group_change()
@@ -457,7 +457,7 @@ class TopicReplication:
     def trace(self, message: int | SchedulePlace) -> tuple[PeerTrace, ...]:
         """Return whether each peer has a message, given by its offset or its delayed id."""
 
-        def at(route: Route) -> PeerTrace:
+        def at(route: ReplicationRoute) -> PeerTrace:
             if (replicator := self._replicators.get(route)) is None:
                 return PeerTrace(route.peer, "waiting", self._problem)
             if isinstance(message, int):

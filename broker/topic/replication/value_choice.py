@@ -3,7 +3,7 @@
 from enum import Enum, auto
 from typing import NamedTuple
 
-from broker.topic.replication.value_table import Kind, Value
+from broker.topic.replication.value_table import CompactedKind, Value
 
 
 class Choice(Enum):
@@ -37,9 +37,9 @@ class ValueHistory(NamedTuple):
 
 def choose(offered: Value, own: Value | None, history: ValueHistory, *, is_resized: bool) -> Choice:
     """Return the fate of an offered value. `own` is the latest message here with the same key."""
-    is_tombstone = offered.kind & Kind.TOMBSTONE
+    is_tombstone = offered.kind & CompactedKind.TOMBSTONE
     if own is not None:
-        if own.digest == offered.digest or (is_tombstone and own.kind & Kind.TOMBSTONE):
+        if own.digest == offered.digest or (is_tombstone and own.kind & CompactedKind.TOMBSTONE):
             return Choice.SAME
         return Choice.TAKE if _is_newer(offered, own, history) else Choice.KEEP
     if is_tombstone:  # after a resize, it may delete a value in another partition
@@ -63,7 +63,9 @@ def _is_newer(offered: Value, own: Value, history: ValueHistory) -> bool:
             return offered.ledger_id > own.ledger_id
         if offered.number != own.number:
             return offered.number > own.number
-        return bool(offered.kind & Kind.TOMBSTONE)  # it takes the id of the value that it deletes
+        return bool(
+            offered.kind & CompactedKind.TOMBSTONE
+        )  # it takes the id of the value that it deletes
     if history.had_offered != history.peer_had_own:  # only one cluster has seen both
         return history.peer_had_own
     return (offered.publish_time_ms, offered.origin) > (own.publish_time_ms, own.origin)
@@ -75,5 +77,8 @@ def _rank(value: Value) -> tuple[bool, bool, int, str]:
     A message that was stored late follows others only because it was held up. If both were late,
     the ordinary one waited for a link since before the delayed one was due.
     """
-    is_late, is_delayed = bool(value.kind & Kind.LATE), bool(value.kind & Kind.DELAYED)
+    is_late, is_delayed = (
+        bool(value.kind & CompactedKind.LATE),
+        bool(value.kind & CompactedKind.DELAYED),
+    )
     return not is_late, is_delayed == is_late, value.publish_time_ms, value.origin

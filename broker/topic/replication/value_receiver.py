@@ -17,7 +17,7 @@ from broker.topic.replication.value_choice import Choice, ValueHistory, choose
 from broker.topic.replication.value_link import AnsweringLink, store_value
 from broker.topic.replication.value_table import (
     ALL_KEYS,
-    Kind,
+    CompactedKind,
     Value,
     ValueTable,
     contents_of,
@@ -176,7 +176,7 @@ class ValueReceiver:
             return
         if choice is Choice.KEEP:
             assert own is not None
-            may_have_own = history.peer_had_own or own.kind & Kind.DELAYED
+            may_have_own = history.peer_had_own or own.kind & CompactedKind.DELAYED
             is_news = history.had_delayed and may_have_own and self._note_replaced(offer)
             if history.peer_had_own or is_news:  # the link will not bring the peer the newer value
                 self._on_change()
@@ -204,7 +204,9 @@ class ValueReceiver:
         is_full = len(self._wanted) >= self._table.max_keys
         if is_full or (may_arrive and not self._begin.before_resize):
             return False
-        is_delivered = history.had_offered or may_arrive or bool(offered.kind & Kind.DELAYED)
+        is_delivered = (
+            history.had_offered or may_arrive or bool(offered.kind & CompactedKind.DELAYED)
+        )
         self._wanted[key] = is_delivered, replaces
         return True
 
@@ -247,7 +249,7 @@ class ValueReceiver:
         peer_fired_own = own is not None and own.digest == offer.replaces
         peer_had_own = peer_fired_own or (
             own is not None
-            and not (fired and own.kind & Kind.DELAYED)
+            and not (fired and own.kind & CompactedKind.DELAYED)
             and self._peer_holdings.reaches(self._ledger_of(own), own.number + 1)
         )
         return ValueHistory(
@@ -280,7 +282,7 @@ class ValueReceiver:
         is_before_start = (stored.first < self._start) if stored else log.first <= self._start
         # Retention has deleted such a message before compaction began.
         was_trimmed = earlier.start == self._start and is_before_start
-        return had_offered and not was_trimmed and not offered.kind & Kind.RELAYED
+        return had_offered and not was_trimmed and not offered.kind & CompactedKind.RELAYED
 
     def _has_missed_messages(self) -> bool:
         """Return whether the peer may lack a tombstone because it was deleted here too early."""

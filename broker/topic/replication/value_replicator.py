@@ -10,7 +10,7 @@ from broker.topic.replication.holdings import describe
 from broker.topic.replication.layout_order import named_versions, share_versions, shared_versions
 from broker.topic.replication.paced_link import PacedLink
 from broker.topic.replication.replica import Replica
-from broker.topic.replication.routes import Route
+from broker.topic.replication.routes import ReplicationRoute
 from broker.topic.replication.value_sender import ValueSender
 from magnetar.errors import ConnectionFailed, CorruptRecord, MagnetarError
 from magnetar.links.backoff import Backoff
@@ -34,7 +34,9 @@ class ValueReplicator:
     `on_change` is called when a comparison has changed this cluster's own values.
     """
 
-    def __init__(self, replica: Replica, route: Route, on_change: Callable[[], None]) -> None:
+    def __init__(
+        self, replica: Replica, route: ReplicationRoute, on_change: Callable[[], None]
+    ) -> None:
         self._replica = replica
         self._route = route
         self._on_change = on_change

@@ -12,12 +12,12 @@ from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.rates.rate import Rate
 from broker.topic.replication.paced_link import PacedLink
 from broker.topic.replication.replica import Replica
-from broker.topic.replication.routes import Route
+from broker.topic.replication.routes import ReplicationRoute
 from broker.topic.replication.schema_versions import SentSchemas
 from broker.topic.replication.selection import cut_view, withheld
 from broker.topic.replication.sender import rate_limit
 from broker.topic.replication.value_link import AskingLink, store_value
-from broker.topic.replication.value_table import ALL_KEYS, Kind, Value, ValueTable
+from broker.topic.replication.value_table import ALL_KEYS, CompactedKind, Value, ValueTable
 from broker.topic.state.cursor import full_mask
 from broker.topic.state.replication_state import VALUE, Copied
 from magnetar.concurrency.shielded import shield
@@ -47,7 +47,7 @@ class ValueSender:
     def __init__(
         self,
         replica: Replica,
-        route: Route,
+        route: ReplicationRoute,
         link: PacedLink,
         ordinals: range,
         may_store: Callable[[int], bool],
@@ -133,8 +133,8 @@ class ValueSender:
 
     def _offer(self, key: bytes, value: Value) -> pb.OfferedValue:
         replica = self._replica
-        is_held_back = value.kind & Kind.UNREADABLE or not self._may_store(value.ordinal)
-        run = replica.state.log.at(value.ordinal) if value.kind & Kind.DELAYED else None
+        is_held_back = value.kind & CompactedKind.UNREADABLE or not self._may_store(value.ordinal)
+        run = replica.state.log.at(value.ordinal) if value.kind & CompactedKind.DELAYED else None
         return pb.OfferedValue(
             key=key,
             is_held_back=bool(is_held_back),
@@ -182,7 +182,7 @@ class ValueSender:
         """Store a tombstone in place of one that the peer no longer has (G12)."""
         replica, marks = self._replica, self._replica.log.layout_marks
         # Since a resize, the key may have a later value in another partition.
-        if value.kind & Kind.KEYLESS or (marks and value.ordinal < marks[-1].ordinal):
+        if value.kind & CompactedKind.KEYLESS or (marks and value.ordinal < marks[-1].ordinal):
             self._undeleted += 1
             return
         await table.catch_up()
@@ -205,6 +205,6 @@ class ValueSender:
 
 def _is_part_of(latest: Value, message: Value) -> bool:
     """Return whether a message is the latest value of its key, or an earlier chunk of it."""
-    if message.kind & Kind.EARLY_CHUNK:
+    if message.kind & CompactedKind.EARLY_CHUNK:
         return message.publish_time_ms == latest.publish_time_ms
     return message.ordinal == latest.ordinal

@@ -36,7 +36,7 @@ KEY_COST: Final = 4
 _PACKED: Final = struct.Struct("<q8sqIQqB")
 
 
-class Kind:
+class CompactedKind:
     """The bits of `Value.kind`, which are also sent to peers."""
 
     TOMBSTONE: Final = 1
@@ -83,13 +83,15 @@ def contents_of(entry: StoredEntry) -> list[tuple[int, bytes, bytes, int, int]]:
         view = entry.view()
         if not view.header.flags & Flag.FOREIGN:
             chunk = chunk_of(batch) if entry.count == 1 and entry.is_extended else None
-            kind = Kind.EARLY_CHUNK if chunk and not chunk.is_last else 0
+            kind = CompactedKind.EARLY_CHUNK if chunk and not chunk.is_last else 0
             return [_content(view, index, kind) for index in indexes_of(entry.present)]
     except InvalidFrame:
         pass
     header = parse_header(batch)
     key = _hash(16, b"?%d,%d" % (header.publish_time_ms, header.first_sequence_id))
-    return [(0, key, key[:8], header.publish_time_ms, Kind.UNREADABLE | Kind.KEYLESS)]
+    return [
+        (0, key, key[:8], header.publish_time_ms, CompactedKind.UNREADABLE | CompactedKind.KEYLESS)
+    ]
 
 
 def _content(view: EntryView, index: int, kind: int) -> tuple[int, bytes, bytes, int, int]:
@@ -97,14 +99,14 @@ def _content(view: EntryView, index: int, kind: int) -> tuple[int, bytes, bytes,
     time_ms = view.origin(index).publish_time_ms if is_copy else view.header.publish_time_ms
     attributes, key = view.attributes(index), view.partition_key_bytes(index)
     if key is not None and attributes & Attribute.TOMBSTONE:
-        kind |= Kind.TOMBSTONE
-    digest = _hash(8, b"%d,%d," % (time_ms, kind & Kind.TOMBSTONE), view.payload(index))
+        kind |= CompactedKind.TOMBSTONE
+    digest = _hash(8, b"%d,%d," % (time_ms, kind & CompactedKind.TOMBSTONE), view.payload(index))
     if key is not None:
         return index, _hash(16, b"=", key), digest, time_ms, kind
     name = b"#%d,%d," % (time_ms, 0 if is_copy else view.sequence_id(index))
     # All chunks of a message get one name.
     content = b"" if attributes & Attribute.OPAQUE else digest
-    return index, _hash(16, name, content), digest, time_ms, kind | Kind.KEYLESS
+    return index, _hash(16, name, content), digest, time_ms, kind | CompactedKind.KEYLESS
 
 
 def _is_late(prefix: Prefix, publish_time_ms: int) -> bool:
@@ -150,16 +152,16 @@ class ValueTable:
         prefix, state = parse_prefix(entry.body)[0], self._replica.state
         origin, ledger_id, number, more = self._replica.origin, 0, entry.first_ordinal, 0
         if prefix.mark is not None or (prefix.origin and prefix.origin.entry_id == DUE):
-            more = Kind.DELAYED
+            more = CompactedKind.DELAYED
         elif prefix.origin is not None:
             origin, ledger_id = prefix.origin.cluster_id, prefix.origin.ledger_id
-            number, more = prefix.watermark, Kind.RELAYED * (prefix.origin.entry_id < DUE)
+            number, more = prefix.watermark, CompactedKind.RELAYED * (prefix.origin.entry_id < DUE)
         elif (run := state.log.at(number)) is not None and run.ledger.origin == HERE:
             ledger_id = run.ledger.ledger_id
         for index, key, digest, time_ms, kind in contents_of(entry):
             if self.low <= place_of(key) < self.high:
                 ids = origin, ledger_id, number + index
-                kind |= more | Kind.LATE * _is_late(prefix, time_ms)
+                kind |= more | CompactedKind.LATE * _is_late(prefix, time_ms)
                 yield key, Value(entry.first_ordinal + index, digest, time_ms, *ids, kind)
 
     async def entries(self, first: int, end: int) -> AsyncIterator[StoredEntry]:
@@ -180,7 +182,7 @@ class ValueTable:
         """Read the messages below `end`, which must not be above an open transaction."""
         async for entry in self.entries(0, end):
             for key, value in self.values_in(entry):
-                if not value.kind & Kind.EARLY_CHUNK:
+                if not value.kind & CompactedKind.EARLY_CHUNK:
                     origin = self._origins.setdefault(value.origin, len(self._origins))
                     self._values[key] = _PACKED.pack(*value[:3], origin, *value[4:])
             while len(self._values) > self.max_keys and self.high - self.low > 1:

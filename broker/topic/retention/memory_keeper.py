@@ -16,7 +16,7 @@ from broker.topic.log.memory_log import MemoryLog
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.publishing.host import TopicCounters
 from broker.topic.rates.byte_budget import ByteBudget
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from broker.topic.subscriptions.subscription import Subscription
 from ledger.spill_store import SpillStore
 from magnetar.errors import MagnetarError

@@ -32,7 +32,7 @@ class LedgerUse(Enum):
     DELETED = "removed from the topic, but not deleted yet"
 
 
-class Reason(Enum):
+class KeepReason(Enum):
     """A reason why a ledger still exists. The values are shown to operators."""
 
     OPEN = "it is being written"
@@ -59,7 +59,7 @@ class Holder:
     time at which retention ends.
     """
 
-    reason: Reason
+    reason: KeepReason
     text: str
     subscription: str = ""
     ordinal: int = 0
@@ -136,16 +136,16 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
         end = log.end_ordinal if end is None else end
         holders = [holder for ordinal, holder in shown if ordinal < end]
         if not info.closed_ms:
-            holders.insert(0, Holder(Reason.OPEN, Reason.OPEN.value))
+            holders.insert(0, Holder(KeepReason.OPEN, KeepReason.OPEN.value))
         if not holders and info.ledger_id in kept:
             holders.append(_retention(topic, info))
         if not holders and info.ledger_id not in consumed_ids:
-            holders.append(Holder(Reason.OLDER_LEDGER, Reason.OLDER_LEDGER.value))
+            holders.append(Holder(KeepReason.OLDER_LEDGER, KeepReason.OLDER_LEDGER.value))
         last = Position(info.ledger_id, EntryId(info.entries - 1))
         if info.closed_ms and last > topic.state.checkpoint_position:
-            holders.append(Holder(Reason.CHECKPOINT, Reason.CHECKPOINT.value))
+            holders.append(Holder(KeepReason.CHECKPOINT, KeepReason.CHECKPOINT.value))
         if not holders:
-            holders.append(Holder(Reason.DUE, Reason.DUE.value))
+            holders.append(Holder(KeepReason.DUE, KeepReason.DUE.value))
         found.append(
             LedgerSpace(
                 ledger_id=info.ledger_id,
@@ -168,7 +168,7 @@ def _slowest_holders(topic: Topic) -> list[tuple[int, Holder]]:
 
 
 def _holder(topic: Topic, hold: holds.Hold) -> Holder:
-    reason = Reason[hold.kind.reason.upper()]
+    reason = KeepReason[hold.kind.reason.upper()]
     text = f"{hold} needs the messages from {hold.ordinal} on" if hold.name else reason.value
     if hold.kind is holds.SKIPPED:
         until_ms = topic.log.offsets.skipped[-1].until_ms
@@ -181,7 +181,7 @@ def _holder(topic: Topic, hold: holds.Hold) -> Holder:
 def _retention(topic: Topic, info: LedgerInfo) -> Holder:
     policies = topic.policies
     if policies.expiry_suspended:
-        return Holder(Reason.RETENTION_FOR_EVER, "the policy expiry_suspended keeps it")
+        return Holder(KeepReason.RETENTION_FOR_EVER, "the policy expiry_suspended keeps it")
     if policies.retention_ms == math.inf:
         limit = policies.retention_bytes
         text = (
@@ -189,11 +189,11 @@ def _retention(topic: Topic, info: LedgerInfo) -> Holder:
             if limit == UNLIMITED
             else (f"retention keeps the newest {limit} bytes")
         )
-        return Holder(Reason.RETENTION_FOR_EVER, text)
+        return Holder(KeepReason.RETENTION_FOR_EVER, text)
     ahead_until_ms = topic.retention.future_timestamps.found_ms + policies.retention_ms
     minutes = policies.default_retention_minutes or policies.retention_minutes
     return Holder(
-        Reason.RETENTION_TIME,
+        KeepReason.RETENTION_TIME,
         f"retention keeps it for {minutes} minutes after its newest message",
         until_ms=int(max(retained_until_ms(info, policies), ahead_until_ms)),
     )
@@ -201,7 +201,7 @@ def _retention(topic: Topic, info: LedgerInfo) -> Holder:
 
 def _state(topic: Topic) -> list[LedgerSpace]:
     ledgers = topic.log.managed.record.state_ledgers
-    in_use = (Holder(Reason.IN_USE, Reason.IN_USE.value),)
+    in_use = (Holder(KeepReason.IN_USE, KeepReason.IN_USE.value),)
     return [
         LedgerSpace(
             ledger_id=ledger_id,
@@ -219,7 +219,7 @@ def _state(topic: Topic) -> list[LedgerSpace]:
 def _retained(topic: Topic) -> list[LedgerSpace]:
     retained = topic.log.managed.record.retained
     sizes = {one.ledger_id: (one.entries, one.size_bytes) for one in retained.runs}
-    in_use = (Holder(Reason.IN_USE, Reason.IN_USE.value),)
+    in_use = (Holder(KeepReason.IN_USE, KeepReason.IN_USE.value),)
     return [
         LedgerSpace(one, LedgerUse.STATE, *sizes.get(one, (-1, 0)), 0, 0, in_use)
         for one in retained.ledgers
@@ -227,7 +227,7 @@ def _retained(topic: Topic) -> list[LedgerSpace]:
 
 
 def _schedule(topic: Topic) -> list[LedgerSpace]:
-    record, in_use = topic.log.managed.record, (Holder(Reason.IN_USE, Reason.IN_USE.value),)
+    record, in_use = topic.log.managed.record, (Holder(KeepReason.IN_USE, KeepReason.IN_USE.value),)
     plain = [
         LedgerSpace(
             ledger_id=ledger_id,
@@ -258,7 +258,7 @@ def _schedule(topic: Topic) -> list[LedgerSpace]:
 def _compacted(topic: Topic) -> list[LedgerSpace]:
     state, in_use = (
         topic.log.managed.record.compaction,
-        (Holder(Reason.IN_USE, Reason.IN_USE.value),),
+        (Holder(KeepReason.IN_USE, KeepReason.IN_USE.value),),
     )
     sizes = {state.run.ledger_id: (state.run.blocks, state.run.size_bytes)} if state.run else {}
     return [
@@ -273,11 +273,11 @@ def _owed(topic: Topic) -> list[LedgerSpace]:
     sparse = [one for one in topic.holds if one.kind.is_sparse]
     for run in state.runs:
         holders = [_holder(topic, one) for one in sparse if one.ordinal < run.horizon]
-        held_by = tuple(holders or [Holder(Reason.DUE, Reason.DUE.value)])
+        held_by = tuple(holders or [Holder(KeepReason.DUE, KeepReason.DUE.value)])
         sizes = run.blocks, run.size_bytes
         found.append(LedgerSpace(run.ledger_id, LedgerUse.OWED, *sizes, run.start, 0, held_by))
     if state.unfinished is not None:
-        held_by = (Holder(Reason.OPEN, Reason.OPEN.value),)
+        held_by = (Holder(KeepReason.OPEN, KeepReason.OPEN.value),)
         found.append(
             LedgerSpace(
                 ledger_id=state.unfinished,
@@ -293,7 +293,7 @@ def _owed(topic: Topic) -> list[LedgerSpace]:
 
 
 def _deleted(topic: Topic) -> list[LedgerSpace]:
-    due = (Holder(Reason.DUE, Reason.DUE.value),)
+    due = (Holder(KeepReason.DUE, KeepReason.DUE.value),)
     return [
         LedgerSpace(
             ledger_id=ledger_id,

@@ -11,8 +11,8 @@ from broker.api.half_messages import (
     HELD_MS,
     MESSAGE_ID,
     Decide,
-    Decision,
     HalfMessage,
+    HalfMessageDecision,
     OverduePage,
     Undecided,
     held_until,
@@ -63,11 +63,11 @@ class HalfMessages:
             if not _has(due.view, due.batch_index, request.properties):
                 return ScheduleResult.UNKNOWN
             is_undecided = is_held(known.mark.due_ms)
-            if decision is Decision.RECALL and is_undecided:
+            if decision is HalfMessageDecision.RECALL and is_undecided:
                 return ScheduleResult.UNKNOWN
-            if decision is not Decision.RECALL and not is_undecided:
+            if decision is not HalfMessageDecision.RECALL and not is_undecided:
                 return ScheduleResult.MOVED
-            if decision is Decision.COMMIT:
+            if decision is HalfMessageDecision.COMMIT:
                 now_ms = self._clock.wall_ms()
                 result = await self._requests.move(place, now_ms, only_from=known.mark)
             else:

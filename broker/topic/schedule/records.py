@@ -44,7 +44,7 @@ TARGETS_PER_RECORD: Final = 4_096
 """Maximum number of messages that one record cancels, so that the record fits into one entry."""
 
 
-class _Kind(IntEnum):
+class _ScheduleRecordKind(IntEnum):
     BATCH = 1
     CANCELLED = 2
     MOVED = 3
@@ -133,7 +133,7 @@ def encode_schedule_record(record: ScheduleRecord) -> bytes:
     match record:
         case BatchScheduled(header, batch, Replacing(version, replaced, dropped)):
             return _with_checksum(
-                _Kind.KEYED_BATCH,
+                _ScheduleRecordKind.KEYED_BATCH,
                 header,
                 _KEYED.pack(version, len(replaced), len(dropped)),
                 *map(_pack_target, replaced),
@@ -142,22 +142,29 @@ def encode_schedule_record(record: ScheduleRecord) -> bytes:
             )
         case Moved(header, target, batch, int(version)):
             return _with_checksum(
-                _Kind.KEYED_MOVED, header, _KEY_VERSION.pack(version), _pack_target(target), batch
+                _ScheduleRecordKind.KEYED_MOVED,
+                header,
+                _KEY_VERSION.pack(version),
+                _pack_target(target),
+                batch,
             )
         case BatchScheduled():
-            return _with_checksum(_Kind.BATCH, record.header, record.batch)
+            return _with_checksum(_ScheduleRecordKind.BATCH, record.header, record.batch)
         case Cancelled():
             targets = b"".join(map(_pack_target, record.targets))
             return _with_checksum(
-                _Kind.CANCELLED, record.header, _COUNT.pack(len(record.targets)), targets
+                _ScheduleRecordKind.CANCELLED,
+                record.header,
+                _COUNT.pack(len(record.targets)),
+                targets,
             )
         case Moved():
             return _with_checksum(
-                _Kind.MOVED, record.header, _pack_target(record.target), record.batch
+                _ScheduleRecordKind.MOVED, record.header, _pack_target(record.target), record.batch
             )
 
 
-def _with_checksum(kind: _Kind, header: Header, *parts: Buffer) -> bytes:
+def _with_checksum(kind: _ScheduleRecordKind, header: Header, *parts: Buffer) -> bytes:
     version, name = _VERSION, b""
     if header.copied is not None:
         origin, number = header.copied
@@ -190,7 +197,10 @@ def decode_schedule_record(data: Buffer) -> ScheduleRecord:
     if len(view) < _FIXED.size:
         raise CorruptRecord(f"truncated schedule record: only {len(view)} bytes")
     crc, version, kind, name_bytes, epoch, time_ms, sequence, floor_ms = _FIXED.unpack_from(view)
-    if version not in (_VERSION, _COPY_VERSION) or kind not in _Kind.__members__.values():
+    if (
+        version not in (_VERSION, _COPY_VERSION)
+        or kind not in _ScheduleRecordKind.__members__.values()
+    ):
         raise CorruptRecord(f"unknown schedule record: version {version}, kind {kind}")
     if crc32c(view[4:]) != crc:
         raise CorruptRecord("checksum mismatch in a schedule record")
@@ -202,16 +212,16 @@ def decode_schedule_record(data: Buffer) -> ScheduleRecord:
             origin = Origin(str(rest[_COPIED.size : end], "utf-8"), ledger_id, entry_id)
             rest, copied = rest[end:], Copied(origin, number)
         header = Header(epoch, time_ms, sequence, floor_ms, copied)
-        match _Kind(kind):
-            case _Kind.BATCH:
+        match _ScheduleRecordKind(kind):
+            case _ScheduleRecordKind.BATCH:
                 return BatchScheduled(header, rest)
-            case _Kind.CANCELLED:
+            case _ScheduleRecordKind.CANCELLED:
                 (count,) = _COUNT.unpack_from(rest)
                 return Cancelled(header, _targets(rest[_COUNT.size :], count))
-            case _Kind.MOVED:
+            case _ScheduleRecordKind.MOVED:
                 (target,) = _targets(rest[: _TARGET.size], 1)
                 return Moved(header, target, rest[_TARGET.size :])
-            case _Kind.KEYED_BATCH:
+            case _ScheduleRecordKind.KEYED_BATCH:
                 key_version, count, indexes = _KEYED.unpack_from(rest)
                 end = _KEYED.size + count * _TARGET.size
                 dropped = struct.unpack_from(f"<{indexes}I", rest, end)
@@ -219,7 +229,7 @@ def decode_schedule_record(data: Buffer) -> ScheduleRecord:
                     key_version, _targets(rest[_KEYED.size : end], count), dropped
                 )
                 return BatchScheduled(header, rest[end + indexes * _COUNT.size :], replacing)
-            case _Kind.KEYED_MOVED:
+            case _ScheduleRecordKind.KEYED_MOVED:
                 (key_version,) = _KEY_VERSION.unpack_from(rest)
                 end = _KEY_VERSION.size + _TARGET.size
                 (target,) = _targets(rest[_KEY_VERSION.size : end], 1)

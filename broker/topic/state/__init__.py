@@ -10,7 +10,7 @@ selects messages of one log entry.
 - `progress`: alone changes a subscription's `cursor`, failures and `aborted_inputs`.
 - `aborted_inputs`: the messages that aborted transactions had acknowledged.
 - `cursor`: a subscription's acknowledged messages.
-- `passed`: why a cursor has passed messages that no consumer acknowledged, for traces.
+- `skip_history`: why a cursor has passed messages that no consumer acknowledged, for traces.
 - `redelivery`: how often a subscription's messages failed, and when they are due again.
 - `suspects`: messages that may have crashed a consumer.
 - `ordinal_heap`: finds fully acknowledged log entries, so that their state can be freed.

@@ -54,7 +54,7 @@ class BatchInFlight(Protocol):
     waiting: list[Callable[[Position], None]]
 
 
-class Source:
+class ProducerState:
     """The deduplication state of one producer name."""
 
     __slots__ = (
@@ -192,17 +192,19 @@ class Deduplication:
     def __init__(self, remembered_batches: int, automatic_sources: int) -> None:
         self._keep = remembered_batches
         self._automatic_limit = automatic_sources
-        self._sources: dict[str, Source] = {}
-        self._dirty: dict[str, Source] = {}
+        self._sources: dict[str, ProducerState] = {}
+        self._dirty: dict[str, ProducerState] = {}
         self.forgotten_total = 0
 
     def __len__(self) -> int:
         return len(self._sources)
 
-    def __iter__(self) -> Iterator[Source]:
+    def __iter__(self) -> Iterator[ProducerState]:
         return iter(self._sources.values())
 
-    def open(self, name: str, epoch: int, *, new_name: bool = False, now_ms: int = 0) -> Source:
+    def open(
+        self, name: str, epoch: int, *, new_name: bool = False, now_ms: int = 0
+    ) -> ProducerState:
         """Register a producer, and return the state of its name, including the epoch to use.
 
         An `epoch` of 0 means a new producer, which takes the name over. Any other value means a
@@ -216,7 +218,7 @@ class Deduplication:
         self.check(name, epoch, new_name=new_name)
         source = self._sources.get(name)
         if source is None:
-            source = self._sources[name] = Source(name, name.startswith(AUTOMATIC_PREFIX))
+            source = self._sources[name] = ProducerState(name, name.startswith(AUTOMATIC_PREFIX))
         source.epoch = epoch or max(source.epoch + 1, now_ms)
         source.idle_since_ms = 0
         self._dirty[name] = source
@@ -232,10 +234,10 @@ class Deduplication:
         if (source := self._sources.get(name)) is not None and 0 < epoch < source.epoch:
             raise ProducerFenced(f"producer fenced: a newer producer took over the name {name!r}")
 
-    def get(self, name: str) -> Source | None:
+    def get(self, name: str) -> ProducerState | None:
         return self._sources.get(name)
 
-    def counterpart(self, of: Source) -> Source:
+    def counterpart(self, of: ProducerState) -> ProducerState:
         """Return this object's state for a producer name, creating the state if needed.
 
         A topic has one `Deduplication` for its log and one for its schedule. The argument `of` is
@@ -243,7 +245,7 @@ class Deduplication:
         """
         source = self._sources.get(of.name)
         if source is None:
-            source = self._sources[of.name] = Source(of.name, of.automatic)
+            source = self._sources[of.name] = ProducerState(of.name, of.automatic)
         return source
 
     def add_names(self, schedule: Deduplication) -> None:
@@ -261,7 +263,7 @@ class Deduplication:
     def names(self) -> list[str]:
         return [*self._sources]
 
-    def closed(self, source: Source, now_ms: int) -> None:
+    def closed(self, source: ProducerState, now_ms: int) -> None:
         """Record that a producer disconnected, and start the idle time of its name.
 
         Only broker-generated names expire after being idle.
@@ -270,7 +272,9 @@ class Deduplication:
             source.idle_since_ms = max(now_ms, 1)
             self._dirty[source.name] = source
 
-    def stored(self, source: Source, batch: BatchInFlight, ledger_id: int, entry_id: int) -> None:
+    def stored(
+        self, source: ProducerState, batch: BatchInFlight, ledger_id: int, entry_id: int
+    ) -> None:
         """Record that a producer's oldest batch in flight is now stored."""
         assert source.in_flight.popleft() is batch, "batches were stored out of order"
         if batch.last >= 0:
@@ -298,7 +302,7 @@ class Deduplication:
         """Apply an entry that recovery read from the log, unless its batch is already known."""
         source = self._sources.get(name)
         if source is None:
-            source = self._sources[name] = Source(name, name.startswith(AUTOMATIC_PREFIX))
+            source = self._sources[name] = ProducerState(name, name.startswith(AUTOMATIC_PREFIX))
         if last > source.last_stored:
             source.store(first, last, ledger_id, entry_id, self._keep, count, transaction_id)
             source.last_pushed = last
@@ -309,7 +313,7 @@ class Deduplication:
         """Restore one producer name's deduplication state from a record of the state ledger."""
         source = self._sources.get(progress.name)
         if source is None:
-            source = self._sources[progress.name] = Source(progress.name, progress.automatic)
+            source = self._sources[progress.name] = ProducerState(progress.name, progress.automatic)
         source.epoch = max(source.epoch, progress.epoch)
         source.idle_since_ms = progress.idle_since_ms
         source.partitions = progress.partitions or source.partitions
@@ -400,7 +404,7 @@ class Deduplication:
         return [self._progress(source, source.remembered()) for source in self._sources.values()]
 
     @staticmethod
-    def _progress(source: Source, batches: Iterable[StoredBatch]) -> SourceProgress:
+    def _progress(source: ProducerState, batches: Iterable[StoredBatch]) -> SourceProgress:
         return SourceProgress(
             source.name,
             source.automatic,

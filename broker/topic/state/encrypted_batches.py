@@ -10,7 +10,7 @@ from typing import Final
 
 from broker.topic.state.cursor import Cursor
 from broker.topic.state.ordinal_heap import OrdinalHeap
-from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_fields import FieldReader, Writer
 from broker.topic.state.record_format import RecordFormat
 
 KIND: Final = 124
@@ -34,7 +34,7 @@ def _write(record: PartlyAcknowledged) -> Writer:
     return out
 
 
-def _read(data: Reader) -> PartlyAcknowledged:
+def _read(data: FieldReader) -> PartlyAcknowledged:
     name = data.text()
     count = data.number()
     return PartlyAcknowledged(name, tuple((data.number(), data.bitmap()) for _ in range(count)))

@@ -39,7 +39,7 @@ OffsetRecord = StartMoved | TimeMarked | MessagesSkipped
 
 
 @unique
-class _Kind(IntEnum):
+class _OffsetRecordKind(IntEnum):
     MESSAGES_SKIPPED = 63
     START_MOVED = 64
     TIME_MARKED = 65
@@ -47,20 +47,22 @@ class _Kind(IntEnum):
 
 def _write(record: OffsetRecord) -> Writer:
     if isinstance(record, StartMoved):
-        return Writer(_Kind.START_MOVED).values(record.ordinal)
+        return Writer(_OffsetRecordKind.START_MOVED).values(record.ordinal)
     if isinstance(record, MessagesSkipped):
-        return Writer(_Kind.MESSAGES_SKIPPED).values(record.first, record.end, record.until_ms)
-    return Writer(_Kind.TIME_MARKED).values(record.ordinal, record.time_ms)
+        return Writer(_OffsetRecordKind.MESSAGES_SKIPPED).values(
+            record.first, record.end, record.until_ms
+        )
+    return Writer(_OffsetRecordKind.TIME_MARKED).values(record.ordinal, record.time_ms)
 
 
 FORMAT: Final = RecordFormat(
     OffsetRecord,
     _write,
     {
-        _Kind.MESSAGES_SKIPPED: lambda data: MessagesSkipped(
+        _OffsetRecordKind.MESSAGES_SKIPPED: lambda data: MessagesSkipped(
             data.number(), data.number(), data.number()
         ),
-        _Kind.START_MOVED: lambda data: StartMoved(data.number()),
-        _Kind.TIME_MARKED: lambda data: TimeMarked(data.number(), data.number()),
+        _OffsetRecordKind.START_MOVED: lambda data: StartMoved(data.number()),
+        _OffsetRecordKind.TIME_MARKED: lambda data: TimeMarked(data.number(), data.number()),
     },
 )

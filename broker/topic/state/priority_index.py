@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from broker.api.requests import EntryKey
-from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_fields import FieldReader, Writer
 from broker.topic.state.record_format import RecordFormat
 from magnetar.entry import EntryHeader, EntryView, Flag
 from magnetar.runtime.network import Buffer
@@ -34,7 +34,7 @@ def _write(record: PrioritiesMarked) -> Writer:
     return Writer(KIND).values(record.priority, record.ledger_id, record.first_byte, record.bits)
 
 
-def _read(data: Reader) -> PrioritiesMarked:
+def _read(data: FieldReader) -> PrioritiesMarked:
     return PrioritiesMarked(data.number(), data.number(), data.number(), data.blob())
 
 

@@ -55,7 +55,7 @@ class RequestKind(Enum):
     """The exclusive producer of the latest epoch reconnects."""
 
 
-class Decision(Enum):
+class AccessDecision(Enum):
     """The outcome of a producer's request."""
 
     ADMITTED = "admitted"
@@ -72,47 +72,47 @@ class Decision(Enum):
     FENCED = "fenced"
 
 
-DECISIONS: dict[AccessState, dict[RequestKind, Decision]] = {
+DECISIONS: dict[AccessState, dict[RequestKind, AccessDecision]] = {
     AccessState.FREE: {
-        RequestKind.SHARED: Decision.ADMITTED,
-        RequestKind.EXCLUSIVE: Decision.GRANTED,
-        RequestKind.WAITING: Decision.GRANTED,
-        RequestKind.FENCING: Decision.GRANTED,
-        RequestKind.RECONNECTING: Decision.FENCED,
+        RequestKind.SHARED: AccessDecision.ADMITTED,
+        RequestKind.EXCLUSIVE: AccessDecision.GRANTED,
+        RequestKind.WAITING: AccessDecision.GRANTED,
+        RequestKind.FENCING: AccessDecision.GRANTED,
+        RequestKind.RECONNECTING: AccessDecision.FENCED,
     },
     AccessState.SHARED: {
-        RequestKind.SHARED: Decision.ADMITTED,
-        RequestKind.EXCLUSIVE: Decision.BUSY,
-        RequestKind.WAITING: Decision.QUEUED,
-        RequestKind.FENCING: Decision.GRANTED,
-        RequestKind.RECONNECTING: Decision.FENCED,
+        RequestKind.SHARED: AccessDecision.ADMITTED,
+        RequestKind.EXCLUSIVE: AccessDecision.BUSY,
+        RequestKind.WAITING: AccessDecision.QUEUED,
+        RequestKind.FENCING: AccessDecision.GRANTED,
+        RequestKind.RECONNECTING: AccessDecision.FENCED,
     },
     AccessState.HELD: {
-        RequestKind.SHARED: Decision.BUSY,
-        RequestKind.EXCLUSIVE: Decision.BUSY,
-        RequestKind.WAITING: Decision.QUEUED,
-        RequestKind.FENCING: Decision.GRANTED,
-        RequestKind.RECONNECTING: Decision.REGAINED,
+        RequestKind.SHARED: AccessDecision.BUSY,
+        RequestKind.EXCLUSIVE: AccessDecision.BUSY,
+        RequestKind.WAITING: AccessDecision.QUEUED,
+        RequestKind.FENCING: AccessDecision.GRANTED,
+        RequestKind.RECONNECTING: AccessDecision.REGAINED,
     },
     AccessState.EXPECTED: {
-        RequestKind.SHARED: Decision.BUSY,
-        RequestKind.EXCLUSIVE: Decision.BUSY,
-        RequestKind.WAITING: Decision.QUEUED,
-        RequestKind.FENCING: Decision.GRANTED,
-        RequestKind.RECONNECTING: Decision.REGAINED,
+        RequestKind.SHARED: AccessDecision.BUSY,
+        RequestKind.EXCLUSIVE: AccessDecision.BUSY,
+        RequestKind.WAITING: AccessDecision.QUEUED,
+        RequestKind.FENCING: AccessDecision.GRANTED,
+        RequestKind.RECONNECTING: AccessDecision.REGAINED,
     },
     AccessState.LEFT: {
-        RequestKind.SHARED: Decision.ADMITTED,
-        RequestKind.EXCLUSIVE: Decision.GRANTED,
-        RequestKind.WAITING: Decision.GRANTED,
-        RequestKind.FENCING: Decision.GRANTED,
-        RequestKind.RECONNECTING: Decision.REGAINED,
+        RequestKind.SHARED: AccessDecision.ADMITTED,
+        RequestKind.EXCLUSIVE: AccessDecision.GRANTED,
+        RequestKind.WAITING: AccessDecision.GRANTED,
+        RequestKind.FENCING: AccessDecision.GRANTED,
+        RequestKind.RECONNECTING: AccessDecision.REGAINED,
     },
 }
 NEXT_STATE = {
-    Decision.ADMITTED: AccessState.SHARED,
-    Decision.GRANTED: AccessState.HELD,
-    Decision.REGAINED: AccessState.HELD,
+    AccessDecision.ADMITTED: AccessState.SHARED,
+    AccessDecision.GRANTED: AccessState.HELD,
+    AccessDecision.REGAINED: AccessState.HELD,
 }
 """The state after each decision. Decisions that are not listed leave the state unchanged."""
 
@@ -143,7 +143,7 @@ class ProducerGrant:
 class AccessResult:
     """The decision on a request, and the producers that it fences."""
 
-    decision: Decision
+    decision: AccessDecision
     fenced: tuple[ProducerGrant, ...] = ()
 
 
@@ -197,25 +197,25 @@ class ProducerAccess:
         kind = self._classify(grant)
         decision = DECISIONS[self.state][kind]
         if kind is RequestKind.SHARED and self._waiting and not returning:
-            decision = Decision.BUSY  # otherwise the waiting producers could starve
+            decision = AccessDecision.BUSY  # otherwise the waiting producers could starve
         match decision:
-            case Decision.ADMITTED:
+            case AccessDecision.ADMITTED:
                 self._shared.add(grant)
                 self.claimant = ""
-            case Decision.GRANTED:
+            case AccessDecision.GRANTED:
                 return AccessResult(decision, self._grant(grant))
-            case Decision.REGAINED:
+            case AccessDecision.REGAINED:
                 return AccessResult(decision, self._regain(grant))
-            case Decision.QUEUED:
+            case AccessDecision.QUEUED:
                 if len(self._waiting) >= self._waiting_limit:
                     raise ProducerBusy(
                         f"too many producers are waiting for exclusive access"
                         f" (limit {self._waiting_limit:,}; setting waiting_producers_per_topic)"
                     )
                 self._waiting.append(grant)
-            case Decision.BUSY:
+            case AccessDecision.BUSY:
                 raise ProducerBusy(self._busy_reason())
-            case Decision.FENCED:
+            case AccessDecision.FENCED:
                 raise _outdated(grant, self.epoch)
         self.state = NEXT_STATE.get(decision, self.state)
         return AccessResult(decision)
@@ -277,7 +277,7 @@ class ProducerAccess:
     def _regain(self, grant: ProducerGrant) -> tuple[ProducerGrant, ...]:
         """Readmit the exclusive producer, and end its older stream if that stream is still open."""
         before, self._holder = self._holder, grant
-        self.state = NEXT_STATE[Decision.REGAINED]
+        self.state = NEXT_STATE[AccessDecision.REGAINED]
         if before is None:
             return ()
         before.fenced = ConnectionFailed(
@@ -290,10 +290,13 @@ class ProducerAccess:
         grant.topic_epoch = self.epoch
         self.claimant = grant.name
         self._holder = grant
-        self.state = NEXT_STATE[Decision.GRANTED]
+        self.state = NEXT_STATE[AccessDecision.GRANTED]
 
     def _promote(self) -> ProducerGrant | None:
-        if not self._waiting or DECISIONS[self.state][RequestKind.WAITING] is not Decision.GRANTED:
+        if (
+            not self._waiting
+            or DECISIONS[self.state][RequestKind.WAITING] is not AccessDecision.GRANTED
+        ):
             return None
         first = self._waiting.popleft()
         self._set_holder(first)

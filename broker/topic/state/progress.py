@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 from broker.topic.state.aborted_inputs import AbortedInputs
 from broker.topic.state.cursor import Cursor, OrdinalBitmap, full_mask, runs_of
 from broker.topic.state.encrypted_batches import PartlyAcknowledged
-from broker.topic.state.passed import NO_END, Cause, MessagesPassed, Passed
 from broker.topic.state.redelivery import FailureHistory, RedeliveryCounts, records_of
+from broker.topic.state.skip_history import NO_END, Cause, MessagesPassed, SkipHistory
 from broker.topic.state.state_records import (
     Acknowledged,
     CursorReset,
@@ -86,7 +86,7 @@ class Progress:
 
         The cursor treats earlier messages as acknowledged, although they were never delivered.
         """
-        self.passed = Passed([(0, floor, Cause.BEFORE_START)])
+        self.passed = SkipHistory([(0, floor, Cause.BEFORE_START)])
         self._has_unwritten_passed = True
         self._has_stored_passed = False
         self.epoch = 0
@@ -190,7 +190,7 @@ class Progress:
 
     def _passed_loaded(self) -> None:
         if not self._has_stored_passed:  # an older release has written this cursor
-            self.passed = Passed([(0, self.cursor.highest, Cause.UNKNOWN)])
+            self.passed = SkipHistory([(0, self.cursor.highest, Cause.UNKNOWN)])
         for first, end, cause in self.passed.ranges:
             if cause is not Cause.UNKNOWN:  # a crash may have come before the cursor's record
                 runs = self.cursor.unacknowledged_runs(first, end)
@@ -351,7 +351,7 @@ class Progress:
             case InputsAborted():
                 self.aborted.restore(record)
             case MessagesPassed():
-                self.passed, self._has_unwritten_passed = Passed(record.ranges), False
+                self.passed, self._has_unwritten_passed = SkipHistory(record.ranges), False
                 self._has_stored_passed = True
             case SeeksCounted():
                 self.epoch = record.epoch

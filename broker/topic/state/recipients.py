@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_fields import FieldReader, Writer
 from broker.topic.state.record_format import RecordFormat
 from broker.topic.state.subscription_name import group_of
 from broker.topic.state.transaction_state import Ranges
@@ -31,7 +31,7 @@ def _write(record: MessagesAddressed) -> Writer:
     return Writer(KIND).values(record.recipient).ranges(record.ranges)
 
 
-def _read(data: Reader) -> MessagesAddressed:
+def _read(data: FieldReader) -> MessagesAddressed:
     return MessagesAddressed(data.text(), data.ranges())
 
 

@@ -87,7 +87,7 @@ class Writer:
             self.bitmap(bits)
 
 
-class Reader:
+class FieldReader:
     """Reads the fields of one record in order. Raises CorruptRecord if it is truncated."""
 
     __slots__ = ("at", "data")

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_fields import FieldReader, Writer
 
 
 class FeatureRecord:
@@ -18,5 +18,5 @@ class RecordFormat(NamedTuple):
     types: object
     """A class, or a union of classes."""
     write: Callable[[Any], Writer]
-    readers: Mapping[int, Callable[[Reader], Any]]
+    readers: Mapping[int, Callable[[FieldReader], Any]]
     """The function that reads each kind."""

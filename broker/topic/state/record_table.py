@@ -11,14 +11,14 @@ from typing import get_args
 from broker.topic.state import (
     encrypted_batches,
     offset_records,
-    passed,
     priority_index,
     recipients,
     replication_records,
+    skip_history,
     state_records,
     transaction_records,
 )
-from broker.topic.state.record_fields import FORMAT_VERSION, Reader, Writer
+from broker.topic.state.record_fields import FORMAT_VERSION, FieldReader, Writer
 from broker.topic.state.record_format import RecordFormat
 from broker.topic.state.state_records import StateRecord
 from magnetar.errors import CorruptRecord
@@ -31,7 +31,7 @@ _CORE = (
     priority_index.FORMAT,
     recipients.FORMAT,
     encrypted_batches.FORMAT,
-    passed.FORMAT,
+    skip_history.FORMAT,
 )
 
 
@@ -45,7 +45,7 @@ class RecordTable:
 
     def __init__(self) -> None:
         self._writers: dict[type, Callable[[StateRecord], Writer]] = {}
-        self._readers: dict[int, Callable[[Reader], StateRecord]] = {}
+        self._readers: dict[int, Callable[[FieldReader], StateRecord]] = {}
         for records in _CORE:
             self.add(records)
 
@@ -68,7 +68,7 @@ class RecordTable:
         """Decode a state record. Raises CorruptRecord if it is unknown, truncated or too long."""
         if len(data) < 2 or data[0] != FORMAT_VERSION or data[1] not in self._readers:
             raise CorruptRecord(f"unknown version or kind of state record: {data[:2].hex()}")
-        reader = Reader(data)
+        reader = FieldReader(data)
         try:
             record = self._readers[data[1]](reader)
         except (ValueError, zlib.error) as error:

@@ -6,7 +6,7 @@ from enum import IntEnum, unique
 from typing import Final, NamedTuple
 
 from broker.topic.state.origin_map import OriginLedger, OriginRun
-from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_fields import FieldReader, Writer
 from broker.topic.state.record_format import RecordFormat
 from ledger.position import BEFORE_FIRST, Position
 from magnetar.ids import EntryId, LedgerId
@@ -25,7 +25,7 @@ class RunsAdded:
 
 
 @dataclass(frozen=True, slots=True)
-class Received:
+class ReceivedFromPeers:
     """A record of how far messages from other clusters have arrived.
 
     `watermarks` has the id after the last message received from each remote topic, separately for
@@ -284,7 +284,7 @@ class DeadLettersShared:
 
 ReplicationRecord = (
     RunsAdded
-    | Received
+    | ReceivedFromPeers
     | PeerCursor
     | SubscriptionShared
     | AcknowledgementsHeld
@@ -302,7 +302,7 @@ ReplicationRecord = (
 
 
 @unique
-class _Kind(IntEnum):
+class _ReplicationRecordKind(IntEnum):
     RUNS_ADDED = 48
     RECEIVED = 49
     PEER_CURSOR = 50
@@ -330,15 +330,15 @@ def _write(record: ReplicationRecord) -> Writer:
     """
     match record:
         case RunsAdded():
-            out = Writer(_Kind.RUNS_ADDED)
+            out = Writer(_ReplicationRecordKind.RUNS_ADDED)
             _write_numbers(out, record.scheduled, len(record.runs))
             for run in record.runs:
                 out.bitmap(run.first)
                 out.number(run.length)
                 _write_ledger(out, run.ledger)
                 out.number(run.number)
-        case Received():
-            out = Writer(_Kind.RECEIVED)
+        case ReceivedFromPeers():
+            out = Writer(_ReplicationRecordKind.RECEIVED)
             _write_ids(out, record.watermarks)
             out.number(len(record.complete_until_ms))
             for cluster, time_ms in record.complete_until_ms:
@@ -348,7 +348,9 @@ def _write(record: ReplicationRecord) -> Writer:
             out = _write_cursor(record)
         case SubscriptionShared():
             out = Writer(
-                _Kind.SHARED_WITH_SCOPE if record.seek_scope else _Kind.SUBSCRIPTION_SHARED
+                _ReplicationRecordKind.SHARED_WITH_SCOPE
+                if record.seek_scope
+                else _ReplicationRecordKind.SUBSCRIPTION_SHARED
             )
             out.text(record.name)
             _write_numbers(out, record.generation, record.start, record.adopted, record.deleted)
@@ -356,46 +358,54 @@ def _write(record: ReplicationRecord) -> Writer:
             if record.seek_scope:
                 _write_ids(out, record.seek_scope)
         case AcknowledgementsHeld():
-            out = Writer(_Kind.ACKNOWLEDGEMENTS_HELD).values(record.name)
+            out = Writer(_ReplicationRecordKind.ACKNOWLEDGEMENTS_HELD).values(record.name)
             _write_ledger(out, record.ledger)
             out.bitmaps(record.chunks)
         case GroupAdvanced():
-            out = Writer(_Kind.GROUP_ADVANCED).values(record.name, record.floor)
+            out = Writer(_ReplicationRecordKind.GROUP_ADVANCED).values(record.name, record.floor)
             out.bitmaps(record.chunks)
             out.number(record.is_reset)
         case BacklogDropped():
-            out = Writer(_Kind.BACKLOG_DROPPED).values(record.name, record.below)
+            out = Writer(_ReplicationRecordKind.BACKLOG_DROPPED).values(record.name, record.below)
         case LedgerOffset():
-            out = Writer(_Kind.LEDGER_OFFSET)
+            out = Writer(_ReplicationRecordKind.LEDGER_OFFSET)
             _write_numbers(
                 out, record.first_log_ledger, record.first_schedule_ledger, record.offset
             )
         case OriginsForgotten():
-            out = Writer(_Kind.ORIGINS_FORGOTTEN)
+            out = Writer(_ReplicationRecordKind.ORIGINS_FORGOTTEN)
             _write_ids(out, record.watermarks)
         case RunsLost():
-            out = Writer(_Kind.RUNS_LOST).values(record.scheduled)
+            out = Writer(_ReplicationRecordKind.RUNS_LOST).values(record.scheduled)
             out.bitmap(record.first)
             out.bitmap(record.end)
         case ValuesCompared():
-            out = Writer(_Kind.VALUES_COMPARED).values(record.origin)
+            out = Writer(_ReplicationRecordKind.VALUES_COMPARED).values(record.origin)
             _write_numbers(out, record.peer_start, record.start, record.below)
         case IdsCancelled():
-            out = Writer(_Kind.IDS_CANCELLED)
+            out = Writer(_ReplicationRecordKind.IDS_CANCELLED)
             _write_ledger(out, record.ledger)
             _write_numbers(out, len(record.numbers), *record.numbers)
         case ScheduleCompared():
-            out = Writer(_Kind.SCHEDULE_COMPARED).values(record.cluster, record.restored_below)
+            out = Writer(_ReplicationRecordKind.SCHEDULE_COMPARED).values(
+                record.cluster, record.restored_below
+            )
         case AcknowledgementsWithheld():
-            out = Writer(_Kind.ACKNOWLEDGEMENTS_WITHHELD).values(record.name, record.target)
+            out = Writer(_ReplicationRecordKind.ACKNOWLEDGEMENTS_WITHHELD).values(
+                record.name, record.target
+            )
             out.ranges(record.ranges).number(record.is_released)
         case DeadLettersShared():
-            out = Writer(_Kind.DEAD_LETTERS_SHARED)
+            out = Writer(_ReplicationRecordKind.DEAD_LETTERS_SHARED)
     return out
 
 
 def _write_cursor(record: PeerCursor) -> Writer:
-    out = Writer(_Kind.CHECKED_PEER_CURSOR if record.check else _Kind.PEER_CURSOR)
+    out = Writer(
+        _ReplicationRecordKind.CHECKED_PEER_CURSOR
+        if record.check
+        else _ReplicationRecordKind.PEER_CURSOR
+    )
     out.text(record.cluster)
     ordinal, last, sequence = record.confirmed
     _write_numbers(
@@ -427,7 +437,7 @@ def _write_ledger(out: Writer, ledger: OriginLedger) -> None:
     _write_numbers(out, ledger.ledger_id, ledger.scheduled)
 
 
-def _read_ledger(data: Reader) -> OriginLedger:
+def _read_ledger(data: FieldReader) -> OriginLedger:
     return OriginLedger(data.text(), data.number(), bool(data.number()))
 
 
@@ -438,7 +448,7 @@ def _write_ids(out: Writer, ids: tuple[tuple[OriginLedger, int], ...]) -> None:
         out.number(number)
 
 
-def _read_ids(data: Reader) -> tuple[tuple[OriginLedger, int], ...]:
+def _read_ids(data: FieldReader) -> tuple[tuple[OriginLedger, int], ...]:
     return tuple((_read_ledger(data), data.number()) for _ in range(data.number()))
 
 
@@ -450,7 +460,7 @@ def _write_check(out: Writer, check: PeerCheck) -> None:
         out.text(origin)
 
 
-def _read_check(data: Reader) -> PeerCheck:
+def _read_check(data: FieldReader) -> PeerCheck:
     return PeerCheck(
         data.number(),
         data.number(),
@@ -461,7 +471,7 @@ def _read_check(data: Reader) -> PeerCheck:
     )
 
 
-def _read_cursor(data: Reader) -> PeerCursor:
+def _read_cursor(data: FieldReader) -> PeerCursor:
     cluster = data.text()
     ordinal, ledger_id, entry_id, sequence, active = (data.number() for _ in range(5))
     last = Position(LedgerId(ledger_id - 1), EntryId(entry_id - 1))
@@ -475,7 +485,7 @@ def _read_cursor(data: Reader) -> PeerCursor:
     )
 
 
-def _read_shared(data: Reader) -> SubscriptionShared:
+def _read_shared(data: FieldReader) -> SubscriptionShared:
     return SubscriptionShared(
         data.text(),
         data.number(),
@@ -486,43 +496,53 @@ def _read_shared(data: Reader) -> SubscriptionShared:
     )
 
 
-_READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] = {
-    _Kind.RUNS_ADDED: lambda data: RunsAdded(
+_READERS: Final[Mapping[int, Callable[[FieldReader], ReplicationRecord]]] = {
+    _ReplicationRecordKind.RUNS_ADDED: lambda data: RunsAdded(
         bool(data.number()),
         tuple(
             OriginRun(data.bitmap(), data.number(), _read_ledger(data), data.number())
             for _ in range(data.number())
         ),
     ),
-    _Kind.RECEIVED: lambda data: Received(
+    _ReplicationRecordKind.RECEIVED: lambda data: ReceivedFromPeers(
         _read_ids(data), tuple((data.text(), data.number()) for _ in range(data.number()))
     ),
-    _Kind.PEER_CURSOR: _read_cursor,
-    _Kind.CHECKED_PEER_CURSOR: lambda data: replace(_read_cursor(data), check=_read_check(data)),
-    _Kind.ACKNOWLEDGEMENTS_WITHHELD: lambda data: AcknowledgementsWithheld(
+    _ReplicationRecordKind.PEER_CURSOR: _read_cursor,
+    _ReplicationRecordKind.CHECKED_PEER_CURSOR: lambda data: replace(
+        _read_cursor(data), check=_read_check(data)
+    ),
+    _ReplicationRecordKind.ACKNOWLEDGEMENTS_WITHHELD: lambda data: AcknowledgementsWithheld(
         data.text(), data.text(), data.ranges(), bool(data.number())
     ),
-    _Kind.DEAD_LETTERS_SHARED: lambda _data: DeadLettersShared(),
-    _Kind.BACKLOG_DROPPED: lambda data: BacklogDropped(data.text(), data.number()),
-    _Kind.LEDGER_OFFSET: lambda data: LedgerOffset(data.number(), data.number(), data.number()),
-    _Kind.ORIGINS_FORGOTTEN: lambda data: OriginsForgotten(_read_ids(data)),
-    _Kind.RUNS_LOST: lambda data: RunsLost(bool(data.number()), data.bitmap(), data.bitmap()),
-    _Kind.VALUES_COMPARED: lambda data: ValuesCompared(
+    _ReplicationRecordKind.DEAD_LETTERS_SHARED: lambda _data: DeadLettersShared(),
+    _ReplicationRecordKind.BACKLOG_DROPPED: lambda data: BacklogDropped(data.text(), data.number()),
+    _ReplicationRecordKind.LEDGER_OFFSET: lambda data: LedgerOffset(
+        data.number(), data.number(), data.number()
+    ),
+    _ReplicationRecordKind.ORIGINS_FORGOTTEN: lambda data: OriginsForgotten(_read_ids(data)),
+    _ReplicationRecordKind.RUNS_LOST: lambda data: RunsLost(
+        bool(data.number()), data.bitmap(), data.bitmap()
+    ),
+    _ReplicationRecordKind.VALUES_COMPARED: lambda data: ValuesCompared(
         data.text(), data.number(), data.number(), data.number()
     ),
-    _Kind.GROUP_ADVANCED: lambda data: GroupAdvanced(
+    _ReplicationRecordKind.GROUP_ADVANCED: lambda data: GroupAdvanced(
         data.text(),
         data.number(),
         tuple((data.number(), data.bitmap()) for _ in range(data.number())),
         bool(data.number()),
     ),
-    _Kind.IDS_CANCELLED: lambda data: IdsCancelled(
+    _ReplicationRecordKind.IDS_CANCELLED: lambda data: IdsCancelled(
         _read_ledger(data), tuple(data.numbers(data.number()))
     ),
-    _Kind.SCHEDULE_COMPARED: lambda data: ScheduleCompared(data.text(), data.number()),
-    _Kind.SUBSCRIPTION_SHARED: _read_shared,
-    _Kind.SHARED_WITH_SCOPE: lambda data: replace(_read_shared(data), seek_scope=_read_ids(data)),
-    _Kind.ACKNOWLEDGEMENTS_HELD: lambda data: AcknowledgementsHeld(
+    _ReplicationRecordKind.SCHEDULE_COMPARED: lambda data: ScheduleCompared(
+        data.text(), data.number()
+    ),
+    _ReplicationRecordKind.SUBSCRIPTION_SHARED: _read_shared,
+    _ReplicationRecordKind.SHARED_WITH_SCOPE: lambda data: replace(
+        _read_shared(data), seek_scope=_read_ids(data)
+    ),
+    _ReplicationRecordKind.ACKNOWLEDGEMENTS_HELD: lambda data: AcknowledgementsHeld(
         data.text(),
         _read_ledger(data),
         tuple((data.number(), data.bitmap()) for _ in range(data.number())),

@@ -31,7 +31,7 @@ from broker.topic.state.replication_records import (
     LedgerOffset,
     OriginsForgotten,
     PeerCursor,
-    Received,
+    ReceivedFromPeers,
     ReplicationRecord,
     RunsAdded,
     RunsLost,
@@ -289,7 +289,7 @@ class ReplicationState:
                         self.log.rename(run)
                     (self.schedule if record.scheduled else self.log).add(run)
                 self._written = self.log.end, self.schedule.end
-            case Received():
+            case ReceivedFromPeers():
                 self.tracking = True
                 for ledger, end in record.watermarks:
                     self.watermarks.advance(ledger, end)
@@ -375,7 +375,7 @@ class ReplicationState:
             runs = tuple(origins.between(first, origins.end))
             for at in range(0, len(runs), RUNS_PER_RECORD):
                 yield RunsAdded(origins is self.schedule, runs[at : at + RUNS_PER_RECORD])
-        yield Received(tuple(self.watermarks), tuple(self.complete_until_ms.items()))
+        yield ReceivedFromPeers(tuple(self.watermarks), tuple(self.complete_until_ms.items()))
         yield from self.cursors.values()
 
 

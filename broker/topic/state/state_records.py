@@ -15,12 +15,12 @@ from operator import attrgetter
 from broker.api.requests import SubscriptionKind
 from broker.topic.state.encrypted_batches import PartlyAcknowledged
 from broker.topic.state.offset_records import OffsetRecord
-from broker.topic.state.passed import MessagesPassed
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.recipients import MessagesAddressed
-from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_fields import FieldReader, Writer
 from broker.topic.state.record_format import FeatureRecord, RecordFormat
 from broker.topic.state.replication_records import ReplicationRecord
+from broker.topic.state.skip_history import MessagesPassed
 from broker.topic.state.transaction_records import ParticipantRecord
 from magnetar.errors import CorruptRecord
 
@@ -387,7 +387,7 @@ StateRecord = (
 
 
 @unique
-class _Kind(IntEnum):
+class _StateRecordKind(IntEnum):
     SUBSCRIPTION_CREATED = 1
     SUBSCRIPTION_DELETED = 2
     ACKNOWLEDGED = 3
@@ -420,54 +420,64 @@ class _Kind(IntEnum):
 def _write(record: _Record) -> Writer:
     match record:
         case SubscriptionCreated():
-            out = Writer(_Kind.SUBSCRIPTION_CREATED).values(
+            out = Writer(_StateRecordKind.SUBSCRIPTION_CREATED).values(
                 record.name, record.kind, record.floor, record.created_ms
             )
         case SubscriptionDeleted():
-            out = Writer(_Kind.SUBSCRIPTION_DELETED).values(record.name)
+            out = Writer(_StateRecordKind.SUBSCRIPTION_DELETED).values(record.name)
         case Acknowledged():
-            out = Writer(_Kind.ACKNOWLEDGED).values(record.name, record.floor)
+            out = Writer(_StateRecordKind.ACKNOWLEDGED).values(record.name, record.floor)
             out.bitmaps(record.chunks)
         case CursorReset():
-            out = _write_number(_Kind.CURSOR_RESET, record.name, record.floor)
+            out = _write_number(_StateRecordKind.CURSOR_RESET, record.name, record.floor)
         case FilterSet():
-            out = Writer(_Kind.FILTER_SET).values(record.name, record.tags, record.expression)
+            out = Writer(_StateRecordKind.FILTER_SET).values(
+                record.name, record.tags, record.expression
+            )
         case PropertiesSet():
             texts = chain.from_iterable(record.properties)
-            out = Writer(_Kind.PROPERTIES_SET).values(record.name, len(record.properties), *texts)
+            out = Writer(_StateRecordKind.PROPERTIES_SET).values(
+                record.name, len(record.properties), *texts
+            )
         case OptionsSet():
             out = _write_options(record)
         case Redelivered():
             out = _write_redelivered(record)
         case Suspected():
-            out = Writer(_Kind.SUSPECTED)
+            out = Writer(_StateRecordKind.SUSPECTED)
             out.text(record.name)
             out.bitmaps(record.marks)
         case ConsumersCounted():
             out = _write_counted(record)
         case SeeksCounted():
-            out = _write_number(_Kind.SEEKS_COUNTED, record.name, record.epoch)
+            out = _write_number(_StateRecordKind.SEEKS_COUNTED, record.name, record.epoch)
         case EpochPassed():
-            out = _write_number(_Kind.EPOCH_PASSED, record.name, record.layout_epoch)
+            out = _write_number(_StateRecordKind.EPOCH_PASSED, record.name, record.layout_epoch)
         case ForwardPlanned():
             out = _write_planned(record)
         case SourcesAdvanced() if any(source.has_transactions for source in record.sources):
             out = _write_transactional_sources(record.sources)
         case SourcesAdvanced():
-            out = _write_sources(_Kind.SOURCES_ADVANCED, _Kind.SOURCES_WITH_DETAILS, record.sources)
+            out = _write_sources(
+                _StateRecordKind.SOURCES_ADVANCED,
+                _StateRecordKind.SOURCES_WITH_DETAILS,
+                record.sources,
+            )
         case ScheduleProgress():
             out = _write_progress(record)
         case ScheduleSourcesAdvanced():
             out = _write_sources(
-                _Kind.SCHEDULE_SOURCES_ADVANCED, _Kind.SCHEDULE_SOURCES_WITH_DETAILS, record.sources
+                _StateRecordKind.SCHEDULE_SOURCES_ADVANCED,
+                _StateRecordKind.SCHEDULE_SOURCES_WITH_DETAILS,
+                record.sources,
             )
         case SourcesForgotten():
-            out = Writer(_Kind.SOURCES_FORGOTTEN)
+            out = Writer(_StateRecordKind.SOURCES_FORGOTTEN)
             out.number(len(record.names))
             for name in record.names:
                 out.text(name)
         case Checkpoint():
-            out = Writer(_Kind.CHECKPOINT)
+            out = Writer(_StateRecordKind.CHECKPOINT)
             for value in (
                 record.ledger_id + 1,
                 record.entry_id + 1,
@@ -478,21 +488,23 @@ def _write(record: _Record) -> Writer:
         case LogLength():
             out = _write_log_length(record)
         case TopicEpoch():
-            out = Writer(_Kind.TOPIC_EPOCH)
+            out = Writer(_StateRecordKind.TOPIC_EPOCH)
             out.number(record.epoch)
             out.text(record.claimant)
             out.number(int(record.connected))
         case DelayedCleared():
-            out = Writer(_Kind.DELAYED_CLEARED).values(record.name, *record.through, record.waiting)
+            out = Writer(_StateRecordKind.DELAYED_CLEARED).values(
+                record.name, *record.through, record.waiting
+            )
             out.values(record.counted_ordinal, *record.counted_record)
         case InputsAborted():
-            out = Writer(_Kind.INPUTS_ABORTED).values(record.name)
+            out = Writer(_StateRecordKind.INPUTS_ABORTED).values(record.name)
             out.ranges(record.ranges).values(record.abort_epoch)
     return out
 
 
 def _write_progress(record: ScheduleProgress) -> Writer:
-    out = Writer(_Kind.SCHEDULE_PROGRESS)
+    out = Writer(_StateRecordKind.SCHEDULE_PROGRESS)
     for value in (
         record.ledger_id + 1,
         record.entry_id + 1,
@@ -504,7 +516,7 @@ def _write_progress(record: ScheduleProgress) -> Writer:
     return out
 
 
-def _write_number(kind: _Kind, name: str, number: int) -> Writer:
+def _write_number(kind: _StateRecordKind, name: str, number: int) -> Writer:
     out = Writer(kind)
     out.text(name)
     out.number(number)
@@ -512,7 +524,7 @@ def _write_number(kind: _Kind, name: str, number: int) -> Writer:
 
 
 def _write_counted(record: ConsumersCounted) -> Writer:
-    out = Writer(_Kind.CONSUMERS_COUNTED)
+    out = Writer(_StateRecordKind.CONSUMERS_COUNTED)
     out.text(record.name)
     out.number(record.kind)
     out.number(record.consumers)
@@ -520,7 +532,9 @@ def _write_counted(record: ConsumersCounted) -> Writer:
 
 
 def _write_options(record: OptionsSet) -> Writer:
-    out = Writer(_Kind.OPTIONS_WITH_ROLES if record.roles else _Kind.OPTIONS_SET)
+    out = Writer(
+        _StateRecordKind.OPTIONS_WITH_ROLES if record.roles else _StateRecordKind.OPTIONS_SET
+    )
     out.text(record.name)
     out.number(record.hold_failed_keys)
     out.number(record.max_deliveries)
@@ -535,7 +549,7 @@ def _write_options(record: OptionsSet) -> Writer:
 def _write_redelivered(record: Redelivered) -> Writer:
     if any(one.due_ms or one.reason or one.blocks_key for one in record.counts):
         return _write_failed(record)
-    out = Writer(_Kind.REDELIVERED)
+    out = Writer(_StateRecordKind.REDELIVERED)
     out.text(record.name)
     out.number(len(record.counts))
     for count in record.counts:
@@ -550,7 +564,7 @@ def _write_failed(record: Redelivered) -> Writer:
 
     Each reason is stored once. A count refers to its reason by index, and index 0 means no reason.
     """
-    out = Writer(_Kind.FAILED)
+    out = Writer(_StateRecordKind.FAILED)
     out.text(record.name)
     reasons = dict.fromkeys(one.reason for one in record.counts if one.reason)
     out.number(len(reasons))
@@ -569,7 +583,7 @@ def _write_failed(record: Redelivered) -> Writer:
 
 
 def _write_log_length(record: LogLength) -> Writer:
-    out = Writer(_Kind.LOG_LENGTH)
+    out = Writer(_StateRecordKind.LOG_LENGTH)
     for value in (
         record.ledger_id,
         record.entry_id,
@@ -582,7 +596,7 @@ def _write_log_length(record: LogLength) -> Writer:
 
 
 def _write_planned(record: ForwardPlanned) -> Writer:
-    out = Writer(_Kind.FORWARD_PLANNED)
+    out = Writer(_StateRecordKind.FORWARD_PLANNED)
     out.text(record.name)
     out.text(record.target)
     out.number(record.first_sequence_id)
@@ -595,7 +609,9 @@ def _write_planned(record: ForwardPlanned) -> Writer:
     return out
 
 
-def _write_sources(plain: _Kind, detailed: _Kind, sources: tuple[SourceProgress, ...]) -> Writer:
+def _write_sources(
+    plain: _StateRecordKind, detailed: _StateRecordKind, sources: tuple[SourceProgress, ...]
+) -> Writer:
     details = any(source.has_details for source in sources)
     out = Writer(detailed if details else plain)
     out.number(len(sources))
@@ -607,7 +623,7 @@ def _write_sources(plain: _Kind, detailed: _Kind, sources: tuple[SourceProgress,
 
 
 def _write_transactional_sources(sources: tuple[SourceProgress, ...]) -> Writer:
-    out = Writer(_Kind.SOURCES_WITH_TRANSACTIONS).values(len(sources))
+    out = Writer(_StateRecordKind.SOURCES_WITH_TRANSACTIONS).values(len(sources))
     for source in sources:
         _write_source(out, source)
         out.values(source.partitions, *(batch.count for batch in source.batches))
@@ -615,7 +631,7 @@ def _write_transactional_sources(sources: tuple[SourceProgress, ...]) -> Writer:
     return out
 
 
-def _read_transactional_source(data: Reader) -> SourceProgress:
+def _read_transactional_source(data: FieldReader) -> SourceProgress:
     source = _read_source(data, details=True)
     pairs = zip(source.batches, data.numbers(len(source.batches)), strict=True)
     return replace(source, batches=tuple(replace(x, transaction_id=y) for x, y in pairs))
@@ -636,7 +652,7 @@ def _write_source(out: Writer, source: SourceProgress) -> None:
     out.numbers(numbers)
 
 
-def _read_source(data: Reader, *, details: bool = False) -> SourceProgress:
+def _read_source(data: FieldReader, *, details: bool = False) -> SourceProgress:
     name = data.text()
     automatic, epoch, last, idle_since_ms, count = data.numbers(5)
     fields = iter(data.numbers(4 * count))
@@ -652,12 +668,12 @@ def _read_source(data: Reader, *, details: bool = False) -> SourceProgress:
     )
 
 
-def _read_acknowledged(data: Reader) -> Acknowledged:
+def _read_acknowledged(data: FieldReader) -> Acknowledged:
     name, floor, count = data.text(), data.number(), data.number()
     return Acknowledged(name, floor, tuple((data.number(), data.bitmap()) for _ in range(count)))
 
 
-def _read_redelivered(data: Reader) -> Redelivered:
+def _read_redelivered(data: FieldReader) -> Redelivered:
     name, count = data.text(), data.number()
     return Redelivered(
         name,
@@ -665,7 +681,7 @@ def _read_redelivered(data: Reader) -> Redelivered:
     )
 
 
-def _read_failed(data: Reader) -> Redelivered:
+def _read_failed(data: FieldReader) -> Redelivered:
     name = data.text()
     reasons = ["", *(data.text() for _ in range(data.number()))]
     counts = []
@@ -682,12 +698,12 @@ def _read_failed(data: Reader) -> Redelivered:
     return Redelivered(name, tuple(counts))
 
 
-def _read_suspected(data: Reader) -> Suspected:
+def _read_suspected(data: FieldReader) -> Suspected:
     name, count = data.text(), data.number()
     return Suspected(name, tuple((data.number(), data.bitmap()) for _ in range(count)))
 
 
-def _read_planned(data: Reader) -> ForwardPlanned:
+def _read_planned(data: FieldReader) -> ForwardPlanned:
     name, target, first, count = data.text(), data.text(), data.number(), data.number()
     return ForwardPlanned(
         name,
@@ -700,78 +716,80 @@ def _read_planned(data: Reader) -> ForwardPlanned:
     )
 
 
-def _read_created(data: Reader) -> SubscriptionCreated:
+def _read_created(data: FieldReader) -> SubscriptionCreated:
     name, kind, floor, created_ms = data.text(), data.number(), data.number(), data.number()
     return SubscriptionCreated(name, SubscriptionKind(kind), floor, created_ms)
 
 
-def _read_topic_epoch(data: Reader) -> TopicEpoch:
+def _read_topic_epoch(data: FieldReader) -> TopicEpoch:
     epoch, claimant, connected = data.number(), data.text(), data.number()
     return TopicEpoch(epoch, claimant, bool(connected))
 
 
-_READERS: dict[int, Callable[[Reader], _Record]] = {
-    _Kind.SUBSCRIPTION_CREATED: _read_created,
-    _Kind.SUBSCRIPTION_DELETED: lambda data: SubscriptionDeleted(data.text()),
-    _Kind.ACKNOWLEDGED: _read_acknowledged,
-    _Kind.CURSOR_RESET: lambda data: CursorReset(data.text(), data.number()),
-    _Kind.REDELIVERED: _read_redelivered,
-    _Kind.FAILED: _read_failed,
-    _Kind.SUSPECTED: _read_suspected,
-    _Kind.INPUTS_ABORTED: lambda data: InputsAborted(data.text(), data.ranges(), data.number()),
-    _Kind.DELAYED_CLEARED: lambda data: DelayedCleared(
+_READERS: dict[int, Callable[[FieldReader], _Record]] = {
+    _StateRecordKind.SUBSCRIPTION_CREATED: _read_created,
+    _StateRecordKind.SUBSCRIPTION_DELETED: lambda data: SubscriptionDeleted(data.text()),
+    _StateRecordKind.ACKNOWLEDGED: _read_acknowledged,
+    _StateRecordKind.CURSOR_RESET: lambda data: CursorReset(data.text(), data.number()),
+    _StateRecordKind.REDELIVERED: _read_redelivered,
+    _StateRecordKind.FAILED: _read_failed,
+    _StateRecordKind.SUSPECTED: _read_suspected,
+    _StateRecordKind.INPUTS_ABORTED: lambda data: InputsAborted(
+        data.text(), data.ranges(), data.number()
+    ),
+    _StateRecordKind.DELAYED_CLEARED: lambda data: DelayedCleared(
         name=data.text(),
         through=(data.number(), data.number()),
         waiting=data.number(),
         counted_ordinal=data.number(),
         counted_record=(data.number(), data.number()),
     ),
-    _Kind.SEEKS_COUNTED: lambda data: SeeksCounted(data.text(), data.number()),
-    _Kind.EPOCH_PASSED: lambda data: EpochPassed(data.text(), data.number()),
-    _Kind.CONSUMERS_COUNTED: lambda data: ConsumersCounted(
+    _StateRecordKind.SEEKS_COUNTED: lambda data: SeeksCounted(data.text(), data.number()),
+    _StateRecordKind.EPOCH_PASSED: lambda data: EpochPassed(data.text(), data.number()),
+    _StateRecordKind.CONSUMERS_COUNTED: lambda data: ConsumersCounted(
         data.text(), SubscriptionKind(data.number()), data.number()
     ),
-    _Kind.SOURCES_ADVANCED: lambda data: SourcesAdvanced(
+    _StateRecordKind.SOURCES_ADVANCED: lambda data: SourcesAdvanced(
         tuple(_read_source(data) for _ in range(data.number()))
     ),
-    _Kind.SOURCES_FORGOTTEN: lambda data: SourcesForgotten(
+    _StateRecordKind.SOURCES_FORGOTTEN: lambda data: SourcesForgotten(
         tuple(data.text() for _ in range(data.number()))
     ),
-    _Kind.CHECKPOINT: lambda data: Checkpoint(
+    _StateRecordKind.CHECKPOINT: lambda data: Checkpoint(
         data.number() - 1, data.number() - 1, data.number(), data.number()
     ),
-    _Kind.FORWARD_PLANNED: _read_planned,
-    _Kind.SCHEDULE_PROGRESS: lambda data: ScheduleProgress(
+    _StateRecordKind.FORWARD_PLANNED: _read_planned,
+    _StateRecordKind.SCHEDULE_PROGRESS: lambda data: ScheduleProgress(
         data.number() - 1, data.number() - 1, data.number(), data.number() - 1, data.number() - 1
     ),
-    _Kind.SCHEDULE_SOURCES_ADVANCED: lambda data: ScheduleSourcesAdvanced(
+    _StateRecordKind.SCHEDULE_SOURCES_ADVANCED: lambda data: ScheduleSourcesAdvanced(
         tuple(_read_source(data) for _ in range(data.number()))
     ),
-    _Kind.SOURCES_WITH_TRANSACTIONS: lambda data: SourcesAdvanced(
+    _StateRecordKind.SOURCES_WITH_TRANSACTIONS: lambda data: SourcesAdvanced(
         tuple(_read_transactional_source(data) for _ in range(data.number()))
     ),
-    _Kind.SOURCES_WITH_DETAILS: lambda data: SourcesAdvanced(
+    _StateRecordKind.SOURCES_WITH_DETAILS: lambda data: SourcesAdvanced(
         tuple(_read_source(data, details=True) for _ in range(data.number()))
     ),
-    _Kind.SCHEDULE_SOURCES_WITH_DETAILS: lambda data: ScheduleSourcesAdvanced(
+    _StateRecordKind.SCHEDULE_SOURCES_WITH_DETAILS: lambda data: ScheduleSourcesAdvanced(
         tuple(_read_source(data, details=True) for _ in range(data.number()))
     ),
-    _Kind.FILTER_SET: lambda data: FilterSet(data.text(), data.text(), data.text()),
-    _Kind.PROPERTIES_SET: lambda data: PropertiesSet(
+    _StateRecordKind.FILTER_SET: lambda data: FilterSet(data.text(), data.text(), data.text()),
+    _StateRecordKind.PROPERTIES_SET: lambda data: PropertiesSet(
         data.text(), tuple((data.text(), data.text()) for _ in range(data.number()))
     ),
-    _Kind.OPTIONS_SET: lambda data: OptionsSet(
+    _StateRecordKind.OPTIONS_SET: lambda data: OptionsSet(
         data.text(), data.number(), data.number(), data.text()
     ),
-    _Kind.OPTIONS_WITH_ROLES: lambda data: OptionsSet(
+    _StateRecordKind.OPTIONS_WITH_ROLES: lambda data: OptionsSet(
         data.text(),
         data.number(),
         data.number(),
         data.text(),
         tuple(data.text() for _ in range(data.number())),
     ),
-    _Kind.TOPIC_EPOCH: _read_topic_epoch,
-    _Kind.LOG_LENGTH: lambda data: LogLength(*(data.number() for _ in range(5))),
+    _StateRecordKind.TOPIC_EPOCH: _read_topic_epoch,
+    _StateRecordKind.LOG_LENGTH: lambda data: LogLength(*(data.number() for _ in range(5))),
 }
 FORMAT = RecordFormat(_Record, _write, _READERS)
 
@@ -792,5 +810,5 @@ def in_parts(sources: Iterable[SourceProgress]) -> list[tuple[SourceProgress, ..
     return parts
 
 
-CHECKPOINT_READERS = {int(_Kind.CHECKPOINT): FORMAT.readers[_Kind.CHECKPOINT]}
+CHECKPOINT_READERS = {int(_StateRecordKind.CHECKPOINT): FORMAT.readers[_StateRecordKind.CHECKPOINT]}
 """The part of `FORMAT.readers` for those who need only the end of the log."""

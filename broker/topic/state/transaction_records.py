@@ -6,7 +6,7 @@ from enum import IntEnum, unique
 from typing import Final, NamedTuple
 
 from broker.api.transactions import ProducerEpoch, Status, TransactionInfo
-from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_fields import FieldReader, Writer
 from broker.topic.state.record_format import RecordFormat
 
 
@@ -75,7 +75,7 @@ ParticipantRecord = (
 
 
 @unique
-class _Kind(IntEnum):
+class _TransactionRecordKind(IntEnum):
     JOINED = 80
     RANGES_WRITTEN = 81
     ACKNOWLEDGEMENTS_PENDING = 82
@@ -86,49 +86,53 @@ class _Kind(IntEnum):
 def _write(record: ParticipantRecord) -> Writer:
     match record:
         case TransactionJoined(info):
-            return write_info(Writer(_Kind.JOINED), info)
+            return write_info(Writer(_TransactionRecordKind.JOINED), info)
         case RangesWritten(transaction_id, ranges):
-            return Writer(_Kind.RANGES_WRITTEN).values(transaction_id).ranges(ranges)
+            return (
+                Writer(_TransactionRecordKind.RANGES_WRITTEN).values(transaction_id).ranges(ranges)
+            )
         case AcknowledgementsPending(transaction_id, cursor, entries, floor):
-            out = Writer(_Kind.ACKNOWLEDGEMENTS_PENDING)
+            out = Writer(_TransactionRecordKind.ACKNOWLEDGEMENTS_PENDING)
             out.values(transaction_id, *cursor, len(entries))
             for one in entries:
                 out.values(*one[:-1], one.mask.to_bytes((one.mask.bit_length() + 7) // 8, "little"))
             return out.values(floor)
         case TransactionEnded(transaction_id, status):
-            return Writer(_Kind.ENDED).values(transaction_id, status)
+            return Writer(_TransactionRecordKind.ENDED).values(transaction_id, status)
         case MessagesReleased(first, end, time_ms):
-            return Writer(_Kind.MESSAGES_RELEASED).values(first, end, time_ms)
+            return Writer(_TransactionRecordKind.MESSAGES_RELEASED).values(first, end, time_ms)
 
 
 def write_info(out: Writer, info: TransactionInfo) -> Writer:
     return out.values(*info[:-1], *info.producer)
 
 
-def read_producer(data: Reader) -> ProducerEpoch:
+def read_producer(data: FieldReader) -> ProducerEpoch:
     return ProducerEpoch(data.number(), data.number())
 
 
-def read_info(data: Reader) -> TransactionInfo:
+def read_info(data: FieldReader) -> TransactionInfo:
     head = data.number(), data.text(), data.text(), data.number(), data.number(), data.text()
     return TransactionInfo(*head, read_producer(data))
 
 
-def _read_entry(data: Reader) -> PendingEntry:
+def _read_entry(data: FieldReader) -> PendingEntry:
     head = data.number(), data.number(), data.number(), data.number()
     return PendingEntry(*head, int.from_bytes(data.blob(), "little"))
 
 
-_READERS: Final[Mapping[int, Callable[[Reader], ParticipantRecord]]] = {
-    _Kind.JOINED: lambda data: TransactionJoined(read_info(data)),
-    _Kind.RANGES_WRITTEN: lambda data: RangesWritten(data.number(), data.ranges()),
-    _Kind.ACKNOWLEDGEMENTS_PENDING: lambda data: AcknowledgementsPending(
+_READERS: Final[Mapping[int, Callable[[FieldReader], ParticipantRecord]]] = {
+    _TransactionRecordKind.JOINED: lambda data: TransactionJoined(read_info(data)),
+    _TransactionRecordKind.RANGES_WRITTEN: lambda data: RangesWritten(data.number(), data.ranges()),
+    _TransactionRecordKind.ACKNOWLEDGEMENTS_PENDING: lambda data: AcknowledgementsPending(
         data.number(),
         CursorId(data.text(), data.number(), data.number()),
         tuple(_read_entry(data) for _ in range(data.number())),
         data.number(),
     ),
-    _Kind.ENDED: lambda data: TransactionEnded(data.number(), Status(data.number())),
-    _Kind.MESSAGES_RELEASED: lambda data: MessagesReleased(*data.numbers(3)),
+    _TransactionRecordKind.ENDED: lambda data: TransactionEnded(
+        data.number(), Status(data.number())
+    ),
+    _TransactionRecordKind.MESSAGES_RELEASED: lambda data: MessagesReleased(*data.numbers(3)),
 }
 FORMAT: Final = RecordFormat(ParticipantRecord, _write, _READERS)

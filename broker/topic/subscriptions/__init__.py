@@ -21,7 +21,7 @@ Delivery itself is in `broker.topic.dispatch`.
 - `group_members`: the consumers of a group that may have different filters.
 - `subscription_filter`: the stored message filter.
 - `subscription_options`: the stored options for failed messages.
-- `absences`: reserves a disconnected consumer's messages while it may still reconnect.
+- `absent_consumers`: reserves a disconnected consumer's messages while it may still reconnect.
 - `expected_consumers`: counts the disconnected consumers that may reconnect.
 - `backlog`: skips, clears or expires the backlog on request.
 - `cleared`, `cleared_subscriptions`: drop the delayed messages of a cleared backlog when due.

@@ -10,7 +10,7 @@ NotOwner if the topic closes first.
 
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.cursor import CHUNK_BITS, CHUNK_ORDINALS, Cursor
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.errors import InvalidArgument
 

@@ -12,7 +12,7 @@ from broker.topic.dispatch.expiry import Expiry
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.cursor import full_mask
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from broker.topic.subscriptions.acknowledging import Acknowledging
 from broker.topic.subscriptions.host import HelperHost
 from ledger.offload.waiting import limited_wait, short_wait

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from broker.api.half_messages import TRANSACTION, TYPE
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from broker.topic.state.state_records import DelayedCleared, StateRecord
 from broker.topic.subscriptions.cleared import Cleared
 from broker.topic.subscriptions.subscription import Subscription

@@ -14,7 +14,7 @@ from broker.api.requests import OpenConsumer
 from broker.selector import FilterSyntaxError, MessageFilter, includes, parse_filter, texts_of
 from broker.settings import BrokerLimits
 from broker.topic.dispatch.consumer_session import ConsumerSession
-from broker.topic.subscriptions.absences import Absences
+from broker.topic.subscriptions.absent_consumers import AbsentConsumers
 from broker.topic.subscriptions.expected_consumers import ExpectedConsumers
 from broker.topic.subscriptions.group_members import MAX_FILTERS
 from broker.topic.subscriptions.host import HelperHost
@@ -34,7 +34,7 @@ class FilterRollout:
         *,
         stored_filter: SubscriptionFilter,
         positioning: Positioning,
-        absences: Absences,
+        absences: AbsentConsumers,
         expected: ExpectedConsumers,
         limits: BrokerLimits,
         clock: Clock,

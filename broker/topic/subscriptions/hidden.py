@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from broker.selector import AnyFilter, FilterSyntaxError, MessageFilter
 from broker.topic.log.topic_log import TopicLog
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from broker.topic.state.transaction_state import Ranges
 from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.subscription_filter import SubscriptionFilter

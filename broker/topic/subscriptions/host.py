@@ -11,7 +11,7 @@ from broker.topic.dispatch.host import DispatchHost
 from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.dispatch.view import DispatchView
 from broker.topic.on_done import OnDone
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from broker.topic.state.state_records import StateRecord
 from ledger.position import Position
 from magnetar.errors import MagnetarError

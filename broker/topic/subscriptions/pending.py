@@ -12,7 +12,7 @@ from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.transaction_records import AcknowledgementsPending, PendingEntry
 from broker.topic.state.transaction_state import Ranges
 from broker.topic.subscriptions.aborts import Aborts
-from broker.topic.subscriptions.absences import Absences
+from broker.topic.subscriptions.absent_consumers import AbsentConsumers
 from broker.topic.subscriptions.acknowledging import Acknowledging
 from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.redelivering import Redelivering
@@ -37,7 +37,7 @@ class PendingAcknowledgements:
         acknowledging: Acknowledging,
         redelivering: Redelivering,
         aborts: Aborts,
-        absences: Absences,
+        absences: AbsentConsumers,
         expiry: Expiry,
     ) -> None:
         self._subscription = subscription

@@ -12,7 +12,7 @@ from broker.api.requests import (
 from broker.topic.dispatch.consumed_log import ConsumedLog
 from broker.topic.dispatch.mode import Mode
 from broker.topic.log.topic_log import TopicLog
-from broker.topic.subscriptions.absences import Absences
+from broker.topic.subscriptions.absent_consumers import AbsentConsumers
 from broker.topic.subscriptions.hidden import skip_hidden
 from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.start import kept_from
@@ -27,7 +27,7 @@ class Positioning:
         self,
         subscription: HelperHost,
         *,
-        absences: Absences,
+        absences: AbsentConsumers,
         consumed_log: ConsumedLog,
         log: TopicLog,
     ) -> None:

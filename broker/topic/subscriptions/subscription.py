@@ -44,8 +44,8 @@ from broker.topic.meters import Meters
 from broker.topic.on_done import OnDone, done
 from broker.topic.rates.rate_queue import RateQueue
 from broker.topic.state.cursor import Cursor
-from broker.topic.state.passed import Cause
 from broker.topic.state.progress import Progress, ProgressRecord
+from broker.topic.state.skip_history import Cause
 from broker.topic.state.state_records import (
     Acknowledged,
     ConsumersCounted,
@@ -61,7 +61,7 @@ from broker.topic.state.state_records import (
 )
 from broker.topic.state.subscription_name import group_of, member_of
 from broker.topic.subscriptions.aborts import Aborts
-from broker.topic.subscriptions.absences import Absences
+from broker.topic.subscriptions.absent_consumers import AbsentConsumers
 from broker.topic.subscriptions.acknowledging import Acknowledging
 from broker.topic.subscriptions.agreement import agreed_settings
 from broker.topic.subscriptions.backlog_expiry import BacklogExpiry
@@ -284,7 +284,7 @@ class Subscription:
         self.backlog_expiry = BacklogExpiry(
             self, log=log, expiry=self.expiry, acknowledging=acknowledging, clock=clock
         )
-        self.absences = Absences(self)
+        self.absences = AbsentConsumers(self)
         self.pending = PendingAcknowledgements(
             self,
             acknowledging=acknowledging,

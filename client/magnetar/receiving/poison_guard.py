@@ -28,7 +28,7 @@ before it acknowledges any.
 """
 
 
-class Source(Protocol):
+class GuardedConsumer(Protocol):
     """The methods through which `PoisonGuard` gets messages from a consumer."""
 
     async def wait_for_message(self) -> None:
@@ -101,7 +101,7 @@ class PoisonGuard:
 
     async def receive(
         self,
-        source: Source,
+        source: GuardedConsumer,
         max_messages: int,
         timeout_millis: int | None,
         max_bytes: int | None = None,
@@ -123,7 +123,7 @@ class PoisonGuard:
             raise OperationTimeout(f"no message within {timeout_millis} ms") from error
 
     async def _next(
-        self, source: Source, max_messages: int, max_bytes: int | None
+        self, source: GuardedConsumer, max_messages: int, max_bytes: int | None
     ) -> list[Message]:
         while True:
             await source.wait_for_message()
@@ -136,7 +136,9 @@ class PoisonGuard:
         self.needed = self._isolating or source.has_suspects
         return messages
 
-    async def _report_suspects(self, source: Source, messages: list[Message]) -> list[Message]:
+    async def _report_suspects(
+        self, source: GuardedConsumer, messages: list[Message]
+    ) -> list[Message]:
         suspects = [one for one in messages if one.entry.suspects >> one.index & 1]
         if suspects:
             try:
@@ -146,7 +148,7 @@ class PoisonGuard:
                 raise
         return messages
 
-    async def _wait_until_settled(self, source: Source) -> None:
+    async def _wait_until_settled(self, source: GuardedConsumer) -> None:
         while source.has_unacknowledged and not self._isolation_disabled:
             now_s = self._clock.monotonic_s()
             if self._waits_since_s is None:

@@ -40,7 +40,7 @@ class Group:
     """The other messages that `cumulative` acknowledges, as far as the consumer knows them."""
 
 
-class Source(Protocol):
+class AcknowledgingConsumer(Protocol):
     """The consumer of one topic or partition."""
 
     @property
@@ -60,7 +60,7 @@ class Source(Protocol):
 
 def acknowledge_in(
     transaction: Transaction,
-    source: Source,
+    source: AcknowledgingConsumer,
     message: Message | MessageId,
     *,
     cumulative: bool,
@@ -112,7 +112,7 @@ def topic_is_gone(transaction: Transaction) -> Acknowledgement:
 class _Acknowledgements:
     """One request is in flight at a time. The transaction's timeout bounds the others."""
 
-    def __init__(self, transaction: Transaction, source: Source) -> None:
+    def __init__(self, transaction: Transaction, source: AcknowledgingConsumer) -> None:
         self._transaction = transaction
         self._source = source
         self._participant = transaction._participant(source._calls.topic)

@@ -557,7 +557,7 @@ _KAFKA = {
     "CreateTopics + configs": topics.CreateTopicsRequest(
         [topics.NewTopic("fresh", 1, configs=[topics.Config(*_RETENTION)])]
     ),
-    "DeleteTopics": topics.DeleteTopicsRequest([topics.NamedTopic("parts")]),
+    "DeleteTopics": topics.DeleteTopicsRequest([topics.TopicToDelete("parts")]),
     "CreatePartitions": topics.CreatePartitionsRequest([topics.Growth("parts", 3)]),
     "DeleteRecords": records.DeleteRecordsRequest(
         [records.TrimTopic("parts", [records.TrimPartition(0, 1)])]
@@ -593,7 +593,7 @@ _KAFKA = {
     "AlterOffsets": shares.AlterOffsetsRequest(
         "sharers", [shares.NewStarts("parts", [shares.NewStart(0, 0)])]
     ),
-    "DeleteOffsets": shares.DeleteOffsetsRequest("sharers", [shares.NamedTopic("parts")]),
+    "DeleteOffsets": shares.DeleteOffsetsRequest("sharers", [shares.TopicOfShareOffsets("parts")]),
     "ShareGroupDescribe": shares.ShareGroupDescribeRequest(["sharers"]),
     "ElectLeaders": maintenance.ElectLeadersRequest(0, _FIRST),
     "AlterPartitionReassignments": maintenance.AlterPartitionReassignmentsRequest(

@@ -15,7 +15,7 @@ from google.protobuf.message_factory import GetMessageClass
 from yarl import URL
 
 from broker.node import BrokerNode
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import shares
 from magnetar import Client, dead_letter
 from magnetar.admin.acl_values import Acl, PatternPermission
@@ -341,7 +341,7 @@ class SampleTenant:
     async def _ask_kafka(self, _: str, request: Any, role: str) -> str:
         async with self._logged_in(role) as raw:
             response = await raw.call(request)
-        names = sorted(Code(one).name for one in _codes(response))
+        names = sorted(KafkaCode(one).name for one in _codes(response))
         if any("AUTHORIZATION_FAILED" in name for name in names):
             return REFUSED
         return f"{names[0]}: {response}" if names else DONE

@@ -119,7 +119,7 @@ def test_a_replication_role_needs_a_tenant(text, monkeypatch) -> None:
 async def both(monkeypatch):
     """Two sites at which the role `peer` may replicate the tenant `shop`; east is active."""
     monkeypatch.setenv("CLUSTER_KEY", SECRET)
-    monkeypatch.setattr("broker.peers.rounds.INTERVAL_S", 0.02)
+    monkeypatch.setattr("broker.peers.settings_sync.INTERVAL_S", 0.02)
     async with AsyncExitStack() as stack:
         enter, found = stack.enter_async_context, []
         for name in ("east", "west"):

@@ -19,7 +19,7 @@ from pika.exceptions import ProbableAccessDeniedError
 from typer.testing import CliRunner
 
 from broker.access.authenticator import Authenticator
-from broker.access.fair_checks import FairChecks, Source
+from broker.access.fair_checks import CheckSource, FairChecks
 from broker.access.providers import stored_users
 from broker.access.providers.users_file import UsersFileProvider
 from broker.protocols.amqp.methods import Method
@@ -293,7 +293,9 @@ async def test_addresses_take_turns_and_their_number_is_bounded() -> None:
         all_wait.wait(30)
         order.append(address)
 
-    running = asyncio.gather(*(checks.run("t", lambda x=x: work(x), Source(x)) for x in "aaaab"))
+    running = asyncio.gather(
+        *(checks.run("t", lambda x=x: work(x), CheckSource(x)) for x in "aaaab")
+    )
     asyncio.get_running_loop().call_soon(all_wait.set)
     await running
     assert "".join(order) == "aabaa"
@@ -306,9 +308,10 @@ async def test_addresses_take_turns_and_their_number_is_bounded() -> None:
 
 async def test_tenants_take_turns_and_cancelled_checks_free_their_thread() -> None:
     checks, order, gate = FairChecks(PATIENT.pending, threads=1), [], threading.Event()
-    first = asyncio.create_task(checks.run("a", gate.wait, Source("")))
+    first = asyncio.create_task(checks.run("a", gate.wait, CheckSource("")))
     rest = [
-        asyncio.create_task(checks.run(x, lambda x=x: order.append(x), Source(""))) for x in "caaab"
+        asyncio.create_task(checks.run(x, lambda x=x: order.append(x), CheckSource("")))
+        for x in "caaab"
     ]
     await asyncio.sleep(0)
     first.cancel()

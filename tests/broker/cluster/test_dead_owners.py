@@ -19,7 +19,7 @@ from broker.cluster.ownership.ownership import (
 )
 from broker.features.groups.coordinator import topic_of
 from broker.features.groups.feature import group_backlogs
-from broker.features.transactions.api import Action, Step, StepResult, TransactionInfo
+from broker.features.transactions.api import Action, StepResult, TransactionInfo, TransactionStep
 from broker.protocols.kafka.cluster import nodes_of
 from broker.protocols.kafka.messages.cluster import FindCoordinatorRequest
 from broker.settings import TransactionLimits
@@ -89,7 +89,7 @@ async def test_a_coordinator_that_hashing_assigns_to_a_dead_broker_is_created_el
     survivor, other = nodes
     brokers = survivor.broker.directory.all()
     name = next(one for one in COORDINATORS if preferred(one, brokers).broker_id == "b2")
-    begin = Step(Action.BEGIN, TransactionInfo(0, timeout_ms=60_000))
+    begin = TransactionStep(Action.BEGIN, TransactionInfo(0, timeout_ms=60_000))
 
     async with dead(made, other):
         survivor.probe.result = ProbeResult.REFUSED

@@ -4,7 +4,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from itertools import permutations
 from unittest.mock import patch
 
-from broker.peers import rounds
+from broker.peers import settings_sync
 from magnetar import Client, InitialPosition
 from tests.support.cluster import InProcessCluster
 
@@ -13,8 +13,8 @@ from tests.support.cluster import InProcessCluster
 def prompt_sharing():
     """Find new peers and repeat failed calls at once, and compare the settings often."""
     with (
-        patch.object(rounds, "INTERVAL_S", 0.02),
-        patch.object(rounds, "COMPARISON_INTERVAL_S", 0.3),
+        patch.object(settings_sync, "INTERVAL_S", 0.02),
+        patch.object(settings_sync, "COMPARISON_INTERVAL_S", 0.3),
     ):
         yield
 

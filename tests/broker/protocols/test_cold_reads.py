@@ -3,7 +3,7 @@
 import pytest
 
 from broker.protocols.amqp.methods import Method
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.settings import MqttLimits
 from magnetar import Client, ConsumerType, MessageId
 from tests.broker.offloading import OFFLOAD_LIMITS, shorten_waits
@@ -54,11 +54,11 @@ async def test_cold_kafka_partitions_delay_no_other_and_all_continue(node, store
         results = await fetch(1, 1, 5)
         assert [wire.values_in(one.records) for one in results] == [{}, {}, {5: BODIES[5]}]
         assert [(one.error, one.high_watermark) for one in results] == [(0, 6)] * 3
-        assert (await raw.offset("t", 1)).error == Code.KAFKA_STORAGE_ERROR
+        assert (await raw.offset("t", 1)).error == KafkaCode.KAFKA_STORAGE_ERROR
         assert (await raw.offset("t", -2)).offset == 0
         store.down = True
         store.responding.set()
-        assert Code.KAFKA_STORAGE_ERROR in [one.error for one in await fetch(1, 1, 6)]
+        assert KafkaCode.KAFKA_STORAGE_ERROR in [one.error for one in await fetch(1, 1, 6)]
 
         store.down, found = False, [{}, {}]
         for _ in range(100):  # the third partition answers each request at once

@@ -3,17 +3,17 @@
 import pytest
 
 from broker.api.refusal import Refusal
-from broker.features.mqtt.reasons import Reason, reason_of
+from broker.features.mqtt.reasons import ReasonCode, reason_of
 from broker.protocols.amqp import errors as amqp
 from broker.protocols.kafka import errors as kafka
 from broker.protocols.rocketmq import errors as rocketmq
 from magnetar.errors import MagnetarError
 
 HANDLERS = {
-    amqp.Code.NOT_ALLOWED: lambda error: amqp.described(error)[0],
-    kafka.Code.INVALID_REQUEST: lambda error: kafka.code_of(error, kafka.WRITING),
-    Reason.PROTOCOL_ERROR: reason_of,
-    rocketmq.Code.ILLEGAL_TOPIC: lambda error: rocketmq.status_of(error).code,
+    amqp.AmqpCode.NOT_ALLOWED: lambda error: amqp.described(error)[0],
+    kafka.KafkaCode.INVALID_REQUEST: lambda error: kafka.code_of(error, kafka.WRITING),
+    ReasonCode.PROTOCOL_ERROR: reason_of,
+    rocketmq.RocketMqCode.ILLEGAL_TOPIC: lambda error: rocketmq.status_of(error).code,
 }
 
 

@@ -12,7 +12,7 @@ from typer.main import get_command
 from broker.protocols.http.console.rendering import _sentence, shared_templates
 from broker.service import doctor
 from broker.service.doctor.backup_rules import expiry_suspended
-from broker.service.doctor.findings import WARNING, Code, magnetar
+from broker.service.doctor.findings import WARNING, FindingCode, magnetar
 from magnetar.admin.destructive import inspection_first
 from magnetar.admin.inspection_values import Finding
 from magnetar.cli.app import app
@@ -31,7 +31,7 @@ ONLY_IN_REMEDIES = {"admin ledgers take-over"}
 
 
 def first(command: str) -> Finding:
-    return inspection_first(Finding(WARNING, Code.NO_CONSUMERS, "", "", "do it", command))
+    return inspection_first(Finding(WARNING, FindingCode.NO_CONSUMERS, "", "", "do it", command))
 
 
 def commands_in(path: Path) -> Iterator[str]:
@@ -139,7 +139,7 @@ def test_a_backquote_in_a_name_stays_inside_the_shown_command() -> None:
 
 def test_the_page_has_the_harmless_command_before_the_purge() -> None:
     finding = Finding(
-        WARNING, Code.NO_CONSUMERS, "", "", "purge", magnetar("admin queues purge", "a")
+        WARNING, FindingCode.NO_CONSUMERS, "", "", "purge", magnetar("admin queues purge", "a")
     )
     source = '{% from "parts.html" import finding with context %}{{ finding(found) }}'
 

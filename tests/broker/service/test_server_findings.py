@@ -3,7 +3,7 @@
 import pytest
 
 from broker.service.doctor.disk_rules import DamagedLedger, of_disk
-from broker.service.doctor.findings import Code
+from broker.service.doctor.findings import FindingCode
 from broker.service.doctor.server_rules import Servers, metadata_unavailable, of_brokers, of_servers
 from broker.service.monitoring.departures import Departure
 from ledger.repair.roster import Roster
@@ -26,11 +26,11 @@ def test_the_commands_for_failed_servers_need_no_particular_supervisor():
     ]
 
     assert {one.code: one.command for one in findings} == {
-        Code.BOOKIES_UNREACHABLE: "magnetar admin bookies list",
-        Code.BOOKIE_DOWN: "magnetar admin bookies list",
-        Code.BROKER_UNRESPONSIVE: "magnetar admin brokers list",
-        Code.BROKER_DOWN: "magnetar admin brokers list",
-        Code.METADATA_UNAVAILABLE: "magnetar doctor",
+        FindingCode.BOOKIES_UNREACHABLE: "magnetar admin bookies list",
+        FindingCode.BOOKIE_DOWN: "magnetar admin bookies list",
+        FindingCode.BROKER_UNRESPONSIVE: "magnetar admin brokers list",
+        FindingCode.BROKER_DOWN: "magnetar admin brokers list",
+        FindingCode.METADATA_UNAVAILABLE: "magnetar doctor",
     }
     assert all("start" in one.remedy for one in findings)
 
@@ -60,8 +60,8 @@ def test_each_server_below_the_minimum_level_is_critical():
     findings = [*of_servers(Servers(brokers, [*bookies], Roster(bookies), None, 0))]
 
     assert [(one.severity, one.code, one.problem.partition(":")[0]) for one in findings] == [
-        ("critical", Code.SERVER_TOO_OLD, "broker old is older than release 0.7"),
-        ("critical", Code.SERVER_TOO_OLD, "bookie old is older than release 0.7"),
+        ("critical", FindingCode.SERVER_TOO_OLD, "broker old is older than release 0.7"),
+        ("critical", FindingCode.SERVER_TOO_OLD, "bookie old is older than release 0.7"),
     ]
 
 

@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 from dataclasses import fields, is_dataclass
 from typing import Any
 
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import cluster, topics
 from tests.broker.protocols.kafka.raw import RawClient, connected
 from tests.broker.protocols.kafka.scram import log_in
@@ -167,7 +167,7 @@ def _without(key: str, values: dict[str, Any]) -> dict[str, Any]:
 
 
 def code_name(code: int) -> str:
-    return next((one.name for one in Code if one == code), f"code {code}")
+    return next((one.name for one in KafkaCode if one == code), f"code {code}")
 
 
 def codes_in(value: Any) -> Iterator[int]:

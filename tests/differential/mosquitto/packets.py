@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from broker.protocols.mqtt.fields import Reader, binary
+from broker.protocols.mqtt.fields import PacketReader, binary
 from magnetar.varint import varint
 from tests.broker.protocols.mqtt.raw import packet
 
@@ -62,9 +62,9 @@ def encode_properties(version: int, values: dict[str, Any] | None = None) -> byt
     return varint(len(data)) + data if version == V5 else b""
 
 
-def read_properties(data: Reader) -> dict[str, Any]:
+def read_properties(data: PacketReader) -> dict[str, Any]:
     """Return properties by name. User properties and subscription ids are lists."""
-    own, found = Reader(data.take(data.varint())), dict[str, Any]()
+    own, found = PacketReader(data.take(data.varint())), dict[str, Any]()
     while own:
         name, kind = _BY_NUMBER[own.number(1)]
         if kind == "pair":

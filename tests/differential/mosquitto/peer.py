@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from broker.protocols.mqtt.fields import Reader, varint_at
+from broker.protocols.mqtt.fields import PacketReader, varint_at
 from magnetar.runtime.network import Address
 from tests.differential.mosquitto import packets
 from tests.differential.mosquitto.packets import PUBACK, PUBCOMP, PUBREC, PUBREL, V5
@@ -85,14 +85,14 @@ class Connection(asyncio.Protocol):
         while (found := varint_at(received, 1)) and len(received) >= sum(found):
             first_byte, body = received[0], bytes(received[found[1] : sum(found)])
             del received[: sum(found)]
-            self._handle(first_byte >> 4, first_byte & 15, Reader(body))
+            self._handle(first_byte >> 4, first_byte & 15, PacketReader(body))
 
-    def _properties(self, data: Reader) -> dict[str, Any]:
+    def _properties(self, data: PacketReader) -> dict[str, Any]:
         found = packets.read_properties(data) if data and self.version == V5 else {}
         found.pop("reason_string", None)
         return found
 
-    def _handle(self, kind: int, flags: int, data: Reader) -> None:
+    def _handle(self, kind: int, flags: int, data: PacketReader) -> None:
         if kind == packets.PUBLISH:
             return self._handle_publish(flags, data)
         if kind == packets.DISCONNECT:
@@ -116,7 +116,7 @@ class Connection(asyncio.Protocol):
         else:
             self.peer.record("unexpected", f"type {kind}: {response}")
 
-    def _handle_publish(self, flags: int, data: Reader) -> None:
+    def _handle_publish(self, flags: int, data: PacketReader) -> None:
         topic, qos = data.text(), flags >> 1 & 3
         packet_id, properties = data.number(2) if qos else 0, self._properties(data)
         if alias := properties.pop("topic_alias", 0):

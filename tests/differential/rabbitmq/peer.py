@@ -5,7 +5,7 @@ from collections import defaultdict
 from contextlib import suppress
 from typing import Any
 
-from broker.features.queues.routing.message import Message, Property, parse_properties
+from broker.features.queues.routing.message import BasicProperty, Message, parse_properties
 from broker.features.queues.routing.table import encode_table
 from broker.protocols.amqp import methods
 from broker.protocols.amqp.methods import Method
@@ -122,7 +122,7 @@ class Peer:
         properties = parse_properties(encoded)
         seen = {"body": _label(b"".join(parts)), "exchange": exchange, "key": key} | more
         for name, value in properties.fields.items():
-            if name is not Property.HEADERS:
+            if name is not BasicProperty.HEADERS:
                 seen[name.name.lower()] = value.decode("latin-1")
         seen = {name: one for name, one in seen.items() if one} | _plain(properties.headers)
         if "x-death" in seen:  # apart, because they differ for quorum queues

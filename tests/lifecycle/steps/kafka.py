@@ -11,7 +11,7 @@ from kafka.record import MemoryRecords
 
 from broker.features.groups.api import SubscribedTopic
 from broker.features.groups.consumer_protocol import write_assignment
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import commits, groups
 from broker.protocols.kafka.messages.records import ProducePartition, ProduceRequest, ProduceTopic
 from broker.protocols.kafka.messages.topics import (
@@ -54,11 +54,11 @@ from tests.sim.kafka.batches import records_in
 from tests.sim.kafka.share_member import ACCEPT, RELEASE, ShareMember, acquired_in, partitions_in
 
 RETRIABLE = (
-    Code.UNKNOWN_TOPIC_OR_PARTITION,
-    Code.NOT_LEADER_OR_FOLLOWER,
-    Code.REQUEST_TIMED_OUT,
-    Code.NOT_COORDINATOR,
-    Code.COORDINATOR_NOT_AVAILABLE,
+    KafkaCode.UNKNOWN_TOPIC_OR_PARTITION,
+    KafkaCode.NOT_LEADER_OR_FOLLOWER,
+    KafkaCode.REQUEST_TIMED_OUT,
+    KafkaCode.NOT_COORDINATOR,
+    KafkaCode.COORDINATOR_NOT_AVAILABLE,
 )
 DELIVERY_LIMIT = 5
 
@@ -173,7 +173,9 @@ async def publish_with_kafka(world: World, topic: Topic) -> None:
 
         async def produce(client: RawClient, content=content, index=index):
             result = await client.produce(name.local, content, index)
-            if result.error == Code.DUPLICATE_SEQUENCE_NUMBER:  # the original is deleted already
+            if (
+                result.error == KafkaCode.DUPLICATE_SEQUENCE_NUMBER
+            ):  # the original is deleted already
                 result.error = 0
             return result
 
@@ -221,7 +223,7 @@ async def _produce_together(
             is_complete = [one.index for one in results] == [*unstored]
             require(is_complete, MANUAL, f"a response for {[*unstored]} of {name} has {results}")
             for one in results:
-                if one.error in (0, Code.DUPLICATE_SEQUENCE_NUMBER):
+                if one.error in (0, KafkaCode.DUPLICATE_SEQUENCE_NUMBER):
                     del unstored[one.index]
                 elif one.error not in RETRIABLE:
                     raise Violation(MANUAL, f"a Kafka client cannot use {name}: {one}")

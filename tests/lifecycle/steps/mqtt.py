@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from magnetar.mqtt_filters import filter_grant_topic
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Raw, Will, connected
 from tests.lifecycle.model import Fleet
@@ -262,7 +262,7 @@ async def lose_connection(world: World, site: Site) -> None:
             await client.publish("sensor/echo", b"after", qos=2)
             found = await client.payloads(2)
             require(found == [b"before", b"after"], LOST, f"the sensor got {found}")
-            await client.disconnect(Reason.DISCONNECT_WITH_WILL)
+            await client.disconnect(ReasonCode.DISCONNECT_WITH_WILL)
             world.fleets[site].published(name, will.payload, will.retain)
         except Closed as error:
             require(restarts, MANUAL, f"unloading the topic has ended a connection: {error}")
@@ -278,7 +278,7 @@ async def revoke_device(world: World, target: tuple[Site, str]) -> None:
     async with _connected(world, site, name, **PERSISTENT) as client:
         await site.admin.permissions.revoke(ROLE, topic=OWN_TOPICS)
         reason = await client.closed()
-        require(reason in (None, Reason.NOT_AUTHORIZED), MANUAL, f"{name} ends with {reason}")
+        require(reason in (None, ReasonCode.NOT_AUTHORIZED), MANUAL, f"{name} ends with {reason}")
     await publish_to_devices(world, site)
     await _grant(site)
 

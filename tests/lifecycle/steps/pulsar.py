@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
-from broker.protocols.pulsar.errors import Code
+from broker.protocols.pulsar.errors import PulsarCode
 from magnetar import ConsumerType
 from magnetar.murmur3 import murmur3_32
 from magnetar.runtime.network import Address
@@ -17,7 +17,7 @@ from tests.lifecycle.steps.registry import open_subscriptions, open_topics, step
 from tests.lifecycle.verdict import MANUAL, Violation, attempts
 from tests.lifecycle.world import PRODUCER, World, full
 
-RETRYABLE = (Code.METADATA, Code.PERSISTENCE, Code.SERVICE_NOT_READY)
+RETRYABLE = (PulsarCode.METADATA, PulsarCode.PERSISTENCE, PulsarCode.SERVICE_NOT_READY)
 
 
 @asynccontextmanager

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from functools import partial
 
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from magnetar import AuthenticationBasic, Client, InitialPosition
 from magnetar.admin.acl_values import Acl, AclFilter, PatternPermission
 from magnetar.errors import TopicNotFound, Unauthorized
@@ -158,5 +158,7 @@ async def _check_reading(world: World, account: Account) -> None:
                 require(not may_read, ACCESS, f"{USER} cannot read {topic}: {error}")
             else:
                 require(may_read, ACCESS, f"{USER} can read {topic}")
-            is_hidden = (await kafka.metadata(topic.name)).error == Code.TOPIC_AUTHORIZATION_FAILED
+            is_hidden = (
+                await kafka.metadata(topic.name)
+            ).error == KafkaCode.TOPIC_AUTHORIZATION_FAILED
             require(is_hidden != may_read, ACCESS, f"Kafka's port hides {topic}: {is_hidden}")

@@ -3,7 +3,7 @@
 import asyncio
 from functools import partial
 
-from broker.api.half_messages import Decide, Decision, held_until
+from broker.api.half_messages import Decide, HalfMessageDecision, held_until
 from broker.api.requests import SHARED_ACCESS, InitialPosition, MessagePosition, OpenConsumer
 from magnetar.entry import Columns, EntryView, encode_batch, parse_prefix
 from magnetar.runtime.network import Address
@@ -13,7 +13,7 @@ from tests.sim.compaction.clients import Client
 from tests.sim.log_owner import TOPIC
 from tests.sim.resize.broker import OpenPartition, call
 
-EITHER = (Decision.COMMIT, Decision.ROLLBACK)
+EITHER = (HalfMessageDecision.COMMIT, HalfMessageDecision.ROLLBACK)
 
 
 class Writer(Client):

@@ -7,10 +7,10 @@ from functools import partial
 from itertools import product
 from typing import NamedTuple
 
-from broker.cluster.ownership.ownership import Decision, Verdict
+from broker.cluster.ownership.ownership import OwnerDecision, Verdict
 from broker.features.groups.coordinator import topic_of
 from broker.protocols.kafka.apis import SIZE, Header
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import commits, groups
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Address
@@ -58,7 +58,7 @@ class Session:
 
 def succeeded(result):
     if result.error:
-        raise ConnectionFailed(Code(result.error).name)
+        raise ConnectionFailed(KafkaCode(result.error).name)
     return result
 
 
@@ -120,7 +120,7 @@ class Consumer(Client):
             chosen = self.random.sample(joined.members, min(len(joined.members), 1))
             assignments = [groups.Assignment(one.member_id, b"0") for one in chosen]
             synced = await group.call(groups.SyncGroupRequest(*member, assignments=assignments))
-            if synced.error != Code.REBALANCE_IN_PROGRESS:
+            if synced.error != KafkaCode.REBALANCE_IN_PROGRESS:
                 await self._consume(group, leader, member, bool(succeeded(synced).assignment))
 
     async def _consume(self, group: Session, leader: Session, member: tuple, has_it: bool) -> None:
@@ -152,7 +152,7 @@ class Consumer(Client):
         result = (
             (await broker.call(wire.fetch(NAME, [offset], wait_ms, 300))).topics[0].partitions[0]
         )
-        if result.error == Code.OFFSET_OUT_OF_RANGE:
+        if result.error == KafkaCode.OFFSET_OUT_OF_RANGE:
             self.reference.violations.append(f"offset {offset} was refused as out of range")
         return result
 
@@ -225,4 +225,4 @@ def cut_off_from_bookies(world, brokers: list[str]) -> Iterator[None]:
 
 async def take(name: str, there) -> None:
     owner = (await there.broker.catalog.existing(TopicName.parse(name))).owner
-    await there.broker.registry.obtain(name, Decision(Verdict.HERE, former=owner))
+    await there.broker.registry.obtain(name, OwnerDecision(Verdict.HERE, former=owner))

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 
 from broker.protocols.kafka.apis import API_VERSIONS, APIS, REQUEST_HEADER, SIZE, Header
-from broker.protocols.kafka.codec import Reader, decode, encode
+from broker.protocols.kafka.codec import KafkaReader, decode, encode
 from broker.protocols.kafka.messages import records
 from magnetar.entry import kafka
 from magnetar.varint import varint
@@ -27,7 +27,7 @@ def request_frame(header: Header, request: object) -> bytes:
 
 def parse_response(header: Header, frame: bytes):
     assert frame[:4] == SIZE.pack(header.correlation_id)
-    reader = Reader(frame, 4 + (header.is_flexible and header.api is not API_VERSIONS))
+    reader = KafkaReader(frame, 4 + (header.is_flexible and header.api is not API_VERSIONS))
     response = decode(header.api.response, header.version, header.is_flexible, reader)
     assert reader.at == len(frame)
     return response

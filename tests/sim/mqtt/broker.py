@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 from dataclasses import replace
 
-from broker.features.mqtt.reasons import Reason, reason_of
+from broker.features.mqtt.reasons import ReasonCode, reason_of
 from broker.protocols.mqtt.connection import MqttConnection
 from broker.service.context import BrokerContext
 from magnetar.errors import MagnetarError
@@ -53,7 +53,7 @@ class PausingTransport(Transport):
 class WatchedConnection(MqttConnection):
     def end(self, error: MagnetarError) -> None:
         """A CONNECT that its client has given up can still arrive, and take the next one over."""
-        if not self.closed and reason_of(error) is Reason.SESSION_TAKEN_OVER:
+        if not self.closed and reason_of(error) is ReasonCode.SESSION_TAKEN_OVER:
             self._transport.note_lost()
         super().end(error)
 

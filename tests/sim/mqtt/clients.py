@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
 from broker.features.mqtt.events import Event
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Address
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Raw, Will, packet
@@ -308,7 +308,7 @@ class Resident(Device):
                 await self._read_all(raw)
             except Closed as error:
                 is_same = process.life == life and not process.wants_to_stop
-                if error.reason == Reason.SERVER_SHUTTING_DOWN and is_same:
+                if error.reason == ReasonCode.SERVER_SHUTTING_DOWN and is_same:
                     history.violations.append(f"T6 {broker} has disconnected {self.name}: {error}")
                 raise
             finally:

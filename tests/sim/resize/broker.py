@@ -12,7 +12,7 @@ from broker.service.administration.partitions.local_operations import LocalOpera
 from broker.service.administration.partitions.partitioned_operations import PartitionedOperations
 from broker.service.administration.partitions.resizing import Resizing
 from broker.service.administration.routing import OwnerUnreachable, Routing
-from broker.service.administration.subscriptions.subscribing import Subscribing
+from broker.service.administration.subscriptions.subscribing import PartitionSubscribing
 from broker.topic.replication.link import TopicShape
 from magnetar.errors import ConnectionFailed, TopicNotFound
 from magnetar.runtime.network import Address
@@ -121,7 +121,7 @@ class ResizeBroker(SiteBroker):
             broker.catalog.partitions_of,
         )
         operations = PartitionedOperations(broker, self.store, routing)
-        subscribing = Subscribing(operations, broker.topic_subscriptions)
+        subscribing = PartitionSubscribing(operations, broker.topic_subscriptions)
         broker.topic_subscriptions.subscribe = subscribing.join
         self.resizing = Resizing(broker, self.store, routing, operations, subscribing)
         broker.spawn(operations.resume_forever(), "unfinished operations")

@@ -1,7 +1,7 @@
 """Clients that keep running, with all they remember, while the cluster is restored."""
 
 from broker.api.requests import SHARED_ACCESS, InitialPosition, MessagePosition, OpenConsumer
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from magnetar.entry import EntryView, encode_batch, parse_prefix
 from magnetar.runtime.network import Address
 from tests.sim import messages
@@ -102,7 +102,7 @@ class OffsetKeeper(Client):
         while True:
             response = await session.call(wire.fetch(NAME, [self._offset], 100, 2_000))
             result = response.topics[0].partitions[0]
-            if result.error == Code.OFFSET_OUT_OF_RANGE:
+            if result.error == KafkaCode.OFFSET_OUT_OF_RANGE:
                 self.reference.violations.append(f"M19 offset {self._offset} is out of range")
             for offset, value in wire.values_in(succeeded(result).records).items():
                 self.reference.note_offset(offset, value)

@@ -7,7 +7,7 @@ from functools import partial
 from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.api.transactions import Status
 from broker.features.groups.coordinator import topic_of
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import commits, records
 from broker.protocols.kafka.messages import transactions as txn
 from magnetar.entry import kafka
@@ -27,7 +27,11 @@ COORDINATOR = TopicName.parse(
 ).full
 GROUP_TOPIC = TopicName.parse(topic_of(GROUP)).full
 OUTPUT = TopicName.parse(PARTITIONED).local
-REFUSALS = (Code.PRODUCER_FENCED, Code.INVALID_PRODUCER_EPOCH, Code.INVALID_TXN_STATE)
+REFUSALS = (
+    KafkaCode.PRODUCER_FENCED,
+    KafkaCode.INVALID_PRODUCER_EPOCH,
+    KafkaCode.INVALID_TXN_STATE,
+)
 
 
 class KafkaWorker(Client):
@@ -62,7 +66,7 @@ class KafkaWorker(Client):
             result = result.topics[0].partitions[0]
         if result.error:
             kind = TransactionError if result.error in REFUSALS else ConnectionFailed
-            raise kind(Code(result.error).name)
+            raise kind(KafkaCode(result.error).name)
         return result
 
     async def work(self) -> None:

@@ -10,7 +10,7 @@ from broker.features.mqtt.context import MqttContext, MqttHost
 from broker.features.mqtt.events import Event
 from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.messages import OVERHEAD_BYTES, Stored
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from broker.features.mqtt.retained.reader import Copy, Postponed, RetainedReader
 from broker.features.mqtt.state.history import Drop
 from broker.features.mqtt.state.journal import Journal, RemoteConnection
@@ -414,11 +414,11 @@ class Delivery:
     def acknowledge(self, connection: RemoteConnection, session: MqttSession, event: Event) -> None:
         """Handle PUBACK, PUBREC or PUBCOMP."""
         packet_id, is_known = event.packet_id, event.packet_id in session.in_flight
-        if event.kind == Event.PUBREC and event.reason < Reason.UNSPECIFIED_ERROR:
+        if event.kind == Event.PUBREC and event.reason < ReasonCode.UNSPECIFIED_ERROR:
             if is_known:
                 self._release(connection, session, packet_id)
             else:
-                unknown = Event(Event.PUBREL, packet_id, reason=Reason.PACKET_ID_NOT_FOUND)
+                unknown = Event(Event.PUBREL, packet_id, reason=ReasonCode.PACKET_ID_NOT_FOUND)
                 self._journal.send(connection, unknown)
         elif is_known:
             is_kept = session.keeps(session.in_flight[packet_id])

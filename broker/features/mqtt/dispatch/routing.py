@@ -19,7 +19,7 @@ from broker.features.mqtt.messages import Stored
 from broker.features.mqtt.publishing.intake import Intake
 from broker.features.mqtt.state.history import Drop
 from broker.features.mqtt.state.journal import Journal
-from broker.features.mqtt.state.records import Lagging, Received, Retained, Skipping
+from broker.features.mqtt.state.records import Lagging, PacketReceived, Retained, Skipping
 from broker.features.mqtt.state.session import MqttSession
 from broker.features.mqtt.state.skipped import is_skipped
 from broker.features.mqtt.state.store import MqttStore
@@ -181,7 +181,7 @@ class Routing:
             self._journal.change(publisher.opened._replace(will=b""))
         else:  # T2
             self._journal.change(
-                Received(publisher.id, heading.packet_id, True), publisher.is_durable
+                PacketReceived(publisher.id, heading.packet_id, True), publisher.is_durable
             )
 
     def _drop_for_offline(self, session: MqttSession, found: Found) -> None:

@@ -10,7 +10,7 @@ from broker.features.mqtt.events import (
     decode_events,
     disconnect_event,
 )
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from broker.features.mqtt.state.journal import RemoteConnection
 from serverlib.runtime.cycles import free_when_unused
 
@@ -71,7 +71,7 @@ class BrokerLink:
         free_when_unused(self)
         if coordinator.is_closed:
             return
-        lost = disconnect_event(Reason.UNSPECIFIED_ERROR, may_return=True)
+        lost = disconnect_event(ReasonCode.UNSPECIFIED_ERROR, may_return=True)
         for connection in self._connections.values():
             coordinator.clients.handle(connection, lost)
         coordinator.commit()

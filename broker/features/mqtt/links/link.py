@@ -14,7 +14,7 @@ from broker.cluster.links.link_pb2 import Open, Request, Response
 from broker.cluster.links.unencoded import Unencoded
 from broker.features.mqtt.events import Event, OwnerEvents, decode_events, encode_events
 from broker.features.mqtt.links.linked_connection import LinkedConnection, MqttClient, State
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConnectionFailed, MagnetarError
 
@@ -149,7 +149,7 @@ class MqttLink(Link):
                 if event.kind == Event.HANDED_OFF:
                     self._was_handed_off = True
                 elif event.kind == Event.DISCONNECT and not number:
-                    self._end_all(Refusal(Reason(event.reason), event.problem))
+                    self._end_all(Refusal(ReasonCode(event.reason), event.problem))
             elif connection.state is State.SUSPENDED and event.kind == Event.RESUME:
                 held_bytes = connection.held_bytes
                 for one in connection.resumed():

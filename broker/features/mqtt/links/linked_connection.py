@@ -5,7 +5,7 @@ from typing import Final, Protocol
 
 from broker.features.mqtt.events import Event, decode_events, encode_events
 from broker.features.mqtt.events_pb2 import Connect
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from magnetar.errors import MagnetarError
 
 _CREDIT_KEY: Final = 0
@@ -183,7 +183,7 @@ class LinkedConnection:
 def _ends_delivery(event: Event) -> bool:
     kind = event.kind
     if kind == Event.PUBREC:
-        return event.reason >= Reason.UNSPECIFIED_ERROR
+        return event.reason >= ReasonCode.UNSPECIFIED_ERROR
     return kind == Event.PUBACK or kind == Event.PUBCOMP
 
 

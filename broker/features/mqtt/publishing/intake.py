@@ -23,7 +23,7 @@ MAX_PENDING_BYTES: Final = 64 << 20
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _WaitingPublish:
     message: Message
     size_bytes: int
     on_done: OnDone
@@ -32,7 +32,7 @@ class _Waiting:
 class Written(NamedTuple):
     end_ordinal: int
     time_ms: int
-    messages: list[_Waiting]
+    messages: list[_WaitingPublish]
     error: MagnetarError | None
 
 
@@ -49,7 +49,7 @@ class Intake:
         self._host = host
         self._context = context
         self._on_written = on_written
-        self._waiting: deque[_Waiting] = deque()
+        self._waiting: deque[_WaitingPublish] = deque()
         self._written: deque[Written] = deque()
         self._added, self._has_room = Waiters(), Waiters()
         self._producer: OwnProducer | None = None
@@ -58,7 +58,7 @@ class Intake:
 
     def add(self, message: Message, on_done: OnDone) -> None:
         """Queue a message. `report` later calls `on_done` with the result of its write."""
-        self._waiting.append(waiting := _Waiting(message, size_of(message), on_done))
+        self._waiting.append(waiting := _WaitingPublish(message, size_of(message), on_done))
         self.pending_bytes += waiting.size_bytes
         self._added.wake()
 

@@ -16,11 +16,11 @@ from broker.features.mqtt.publishing.reserved_topics import (
     is_reserved,
     reserved_refusal,
 )
-from broker.features.mqtt.reasons import Reason, reason_of
+from broker.features.mqtt.reasons import ReasonCode, reason_of
 from broker.features.mqtt.retained.keys import key_of
 from broker.features.mqtt.retained.limit import RetainedLimit
 from broker.features.mqtt.state.journal import Journal, RemoteConnection
-from broker.features.mqtt.state.records import Received, Retained
+from broker.features.mqtt.state.records import PacketReceived, Retained
 from broker.features.mqtt.state.session import MqttSession
 from broker.features.mqtt.state.store import MqttStore
 from broker.topic.on_done import OnDone
@@ -122,7 +122,9 @@ class Publishes:
         """Remove a reserved topic's retained message directly, as the log allows no such topic."""
         self._journal.change(Retained(event.message.topic, self._store.routed_ordinal))
         if event.message.qos == 2:
-            self._journal.change(Received(session.id, event.packet_id, True), session.is_durable)
+            self._journal.change(
+                PacketReceived(session.id, event.packet_id, True), session.is_durable
+            )
         self._journal.send(connection, _response_to(event))
 
     def _name_refusal(self, topic: str) -> MagnetarError | None:
@@ -174,9 +176,11 @@ class Publishes:
         packet_id = event.packet_id
         response = event.response(Event.PUBCOMP)
         if packet_id in session.received:
-            self._journal.acknowledge(Received(session.id, packet_id, False), session.is_durable)
+            self._journal.acknowledge(
+                PacketReceived(session.id, packet_id, False), session.is_durable
+            )
         elif not event.is_duplicate:
-            response.reason = Reason.PACKET_ID_NOT_FOUND
+            response.reason = ReasonCode.PACKET_ID_NOT_FOUND
         self._journal.send(connection, response)
 
 

@@ -4,7 +4,7 @@ import re
 from typing import Final
 
 from broker.api.refusal import Refusal
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from magnetar.abridge import quoted
 
 SYSTEM_PREFIX: Final = "$SYS"
@@ -19,7 +19,8 @@ def is_reserved(topic: str) -> bool:
 
 def reserved_refusal(topic: str) -> Refusal:
     return Refusal(
-        Reason.NOT_AUTHORIZED, f"only the broker publishes to {quoted(topic)}; use another topic"
+        ReasonCode.NOT_AUTHORIZED,
+        f"only the broker publishes to {quoted(topic)}; use another topic",
     )
 
 
@@ -30,7 +31,7 @@ def asks_for_delay(topic: str) -> bool:
 
 def delay_refusal(topic: str) -> Refusal:
     return Refusal(
-        Reason.INVALID_TOPIC_NAME,
+        ReasonCode.INVALID_TOPIC_NAME,
         f"{quoted(topic)} has no subscriber, and $delayed does not delay a message; send delayed"
         " messages with the SDK or over HTTP",
     )

@@ -15,9 +15,9 @@ from broker.features.mqtt.retained.keys import (
     key_of,
     topic_of,
 )
-from broker.features.mqtt.retained.runs import Page
+from broker.features.mqtt.retained.runs import RunPage
 from broker.features.mqtt.retained.storage import RetainedStorage
-from broker.features.mqtt.retained.table import NotLoaded, Place, RetainedTable
+from broker.features.mqtt.retained.table import NotLoaded, RetainedTable, RunEntry
 from magnetar.admin.device_values import RetainedMessage, RetainedNode, RetainedPage
 from magnetar.errors import InvalidArgument, OperationTimeout
 from magnetar.runtime.clock import yield_to_loop
@@ -123,7 +123,7 @@ class RetainedBrowser:
 
     async def _loading[Result](self, read: Callable[[], Result]) -> Result:
         """Call `read` once the entries that it needs are in memory."""
-        table, entries = self._table, dict[Place, Page | bytes]()
+        table, entries = self._table, dict[RunEntry, RunPage | bytes]()
         self._steps += 1
         if self._steps % STEPS_PER_TURN == 0:
             await yield_to_loop()

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from broker.api.refusal import Refusal
 from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.events_pb2 import Message
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from broker.features.mqtt.retained.keys import key_of
 from broker.features.mqtt.retained.runs import BLOCK_BYTES
 from broker.features.mqtt.retained.table import RetainedTable, index_bytes
@@ -76,7 +76,7 @@ class RetainedLimit:
         ):
             return None
         return Refusal(
-            Reason.QUOTA_EXCEEDED,
+            ReasonCode.QUOTA_EXCEEDED,
             f"limit of retained messages reached ({self._limit_bytes:,} bytes of memory per topic;"
             " setting mqtt.retained_bytes); remove some with empty messages",
         )

@@ -19,7 +19,7 @@ from broker.features.mqtt.retained.keys import Pattern, after, has_wildcard, key
 from broker.features.mqtt.retained.positions import Position, Positions
 from broker.features.mqtt.retained.runs import Row
 from broker.features.mqtt.retained.storage import RETRY_S, RetainedStorage
-from broker.features.mqtt.retained.table import NotLoaded, Place
+from broker.features.mqtt.retained.table import NotLoaded, RunEntry
 from broker.features.mqtt.state.journal import Journal
 from broker.features.mqtt.state.records import (
     Missing,
@@ -74,7 +74,7 @@ class RetainedReader:
         self._turn_steps = min(TURN_STEPS, context.limits.queued_per_session)
         self._journal = journal
         self._steps = 0
-        self._waiting: OrderedDict[MqttSession, tuple[Place, ...]] = OrderedDict()
+        self._waiting: OrderedDict[MqttSession, tuple[RunEntry, ...]] = OrderedDict()
         self._has_waiting = Waiters()
 
     def start(self, session: MqttSession, topic_filter: str) -> None:
@@ -241,11 +241,11 @@ class RetainedReader:
     def _reset_steps(self) -> None:
         self._steps = 0
 
-    def _resume_later(self, session: MqttSession, places: tuple[Place, ...]) -> None:
+    def _resume_later(self, session: MqttSession, places: tuple[RunEntry, ...]) -> None:
         self._waiting[session] = places
         self._has_waiting.wake()
 
-    def _postpone(self, session: MqttSession, places: tuple[Place, ...]) -> NoReturn:
+    def _postpone(self, session: MqttSession, places: tuple[RunEntry, ...]) -> NoReturn:
         self._resume_later(session, places)
         raise Postponed
 

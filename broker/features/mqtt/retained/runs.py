@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_fields import FieldReader, Writer
 from magnetar.errors import CorruptRecord
 from metadata.retained import RetainedRun
 
@@ -63,7 +63,7 @@ def _check(data: bytes, kind: bytes) -> None:
         )
 
 
-class Page:
+class RunPage:
     """A decoded page. Raises CorruptRecord for another kind of entry."""
 
     __slots__ = ("_slots", "keys", "memory_bytes")
@@ -111,7 +111,7 @@ class PageSummary:
 def summaries_in(data: bytes) -> Iterator[PageSummary]:
     """Decode an entry of the index."""
     _check(data, INDEX)
-    fields = Reader(data)
+    fields = FieldReader(data)
     fields.at = len(INDEX)
     while fields.at < len(data):
         keys = fields.text(), fields.text()

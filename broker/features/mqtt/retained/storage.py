@@ -15,15 +15,15 @@ from broker.features.mqtt.context import MqttContext, MqttHost
 from broker.features.mqtt.retained.limit import Shares
 from broker.features.mqtt.retained.runs import (
     PAGE_KEYS,
-    Page,
     PageSummary,
     Row,
     Run,
     RunBuilder,
+    RunPage,
     summaries_in,
     take_lowest,
 )
-from broker.features.mqtt.retained.table import Place, Recent, index_bytes
+from broker.features.mqtt.retained.table import Recent, RunEntry, index_bytes
 from broker.features.mqtt.state.journal import Journal
 from broker.features.mqtt.state.store import MqttStore
 from broker.topic.log.holes import LOST
@@ -156,17 +156,17 @@ class RetainedStorage:
         table.is_loaded = True
         self._changed.wake()
 
-    async def fetch_all(self, places: Iterable[Place]) -> dict[Place, Page | bytes]:
+    async def fetch_all(self, places: Iterable[RunEntry]) -> dict[RunEntry, RunPage | bytes]:
         """Cache and return the entries whose runs still exist. Raises LedgerError."""
-        found: dict[Place, Page | bytes | None] = {x: self._table.cached(x) for x in places}
+        found: dict[RunEntry, RunPage | bytes | None] = {x: self._table.cached(x) for x in places}
 
-        async def add(place: Place) -> None:
+        async def add(place: RunEntry) -> None:
             found[place] = await self._fetch(place)
 
         await all_done([add(place) for place, one in found.items() if one is None])
         return {place: one for place, one in found.items() if one is not None}
 
-    async def _fetch(self, place: Place) -> Page | bytes | None:
+    async def _fetch(self, place: RunEntry) -> RunPage | bytes | None:
         """Cache and return an entry, or None if its run is gone. Raises LedgerError."""
         if (content := self._table.cached(place)) is not None or place.run not in self._table.runs:
             return content
@@ -176,7 +176,7 @@ class RetainedStorage:
             if place.run in self._table.runs:
                 raise
             return None
-        content = Page(data) if place.is_page else data
+        content = RunPage(data) if place.is_page else data
         if place.run in self._table.runs and self._table.cached(place) is None:
             self._table.cache(place, content, self._shares.cache_bytes)
         return content
@@ -308,7 +308,7 @@ class RetainedStorage:
                 if not pages[at] and (number := next_pages[at]) < len(run.pages):
                     first = run.pages[number - 1].entry + 1 if number else 0
                     *values, page = await self._read(run, first, run.pages[number].entry + 1)
-                    pages[at], next_pages[at] = Page(page).rows(first, values), number + 1
+                    pages[at], next_pages[at] = RunPage(page).rows(first, values), number + 1
             if not any(pages):
                 return
             yield take_lowest([one for one in pages if one])
@@ -330,7 +330,9 @@ class RetainedStorage:
             for summary in [one for one in run.pages if 0 < one.expires_ms <= now_ms]:
                 await yield_to_loop()
                 await self._until_flushed()
-                if not isinstance(page := await self._fetch(Place(run, summary.entry, True)), Page):
+                if not isinstance(
+                    page := await self._fetch(RunEntry(run, summary.entry, True)), RunPage
+                ):
                     break
                 slots = [(key, slot) for key, slot in page.slots() if slot.expires_ms]
                 for key, slot in slots:

@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from broker.features.mqtt.retained.keys import Pattern, after, key_of, topic_of
-from broker.features.mqtt.retained.runs import PAGE_KEYS, Page, Row, Run, hash_of
+from broker.features.mqtt.retained.runs import PAGE_KEYS, Row, Run, RunPage, hash_of
 from broker.features.mqtt.state.records import Retained
 from metadata.retained import NO_RETAINED, RetainedLedgers
 
@@ -27,7 +27,7 @@ def index_bytes(key: str, message_bytes: int) -> int:
     return message_bytes and INDEX_BYTES + (message_bytes >> 10) + (len(key) ** 2 >> 14)
 
 
-class Place(NamedTuple):
+class RunEntry(NamedTuple):
     """An entry of a run."""
 
     run: Run
@@ -38,7 +38,7 @@ class Place(NamedTuple):
 class NotLoaded(Exception):
     """Repeat the call once all of `places` are cached."""
 
-    def __init__(self, *places: Place) -> None:
+    def __init__(self, *places: RunEntry) -> None:
         self.places = places
 
 
@@ -101,9 +101,9 @@ class RetainedTable:
         """It is kept only until the first run is written."""
         self.set_runs([Run(one, []) for one in stored.runs], stored.covered)
         self.is_loaded = not stored.runs
-        self._cache: OrderedDict[Place, Page | bytes] = OrderedDict()
+        self._cache: OrderedDict[RunEntry, RunPage | bytes] = OrderedDict()
         self._cached_bytes = 0
-        self.pinned: dict[Place, Page | bytes] = {}
+        self.pinned: dict[RunEntry, RunPage | bytes] = {}
         """Entries that count as cached, whatever their size."""
 
     # --- totals
@@ -204,13 +204,15 @@ class RetainedTable:
         for run in reversed(self.runs):
             if (found := run.find(key, key_hash)) is None:
                 continue
-            [page] = self._pages([Place(run, found[0].entry, True)])
+            [page] = self._pages([RunEntry(run, found[0].entry, True)])
             if (slot := page.slot(key)) is None:  # another key has the same hash
                 continue
             if not slot.size_bytes:
                 return None
-            if not isinstance(values := self.cached(place := Place(run, slot.entry, False)), bytes):
-                raise NotLoaded(Place(run, found[0].entry, True), place)
+            if not isinstance(
+                values := self.cached(place := RunEntry(run, slot.entry, False)), bytes
+            ):
+                raise NotLoaded(RunEntry(run, found[0].entry, True), place)
             message = values[slot.offset : slot.offset + slot.size_bytes]
             return Row(key, slot.ordinal, slot.expires_ms, message)
         return None
@@ -231,7 +233,7 @@ class RetainedTable:
                 ends.append(page.first_key)
             else:
                 ends.append(after(page.last_key))
-                places.append(Place(run, page.entry, True))
+                places.append(RunEntry(run, page.entry, True))
         sources = [one.keys for one in self._pages(places)]
         sources += [one.keys() for one in self._in_memory()]
         end, found = min(ends, default=None), set[str]()
@@ -252,19 +254,19 @@ class RetainedTable:
 
     # --- the cache
 
-    def _pages(self, places: list[Place]) -> list[Page]:
-        pages = [one for one in map(self.cached, places) if isinstance(one, Page)]
+    def _pages(self, places: list[RunEntry]) -> list[RunPage]:
+        pages = [one for one in map(self.cached, places) if isinstance(one, RunPage)]
         if len(pages) < len(places):
             raise NotLoaded(*places)
         return pages
 
-    def cached(self, place: Place) -> Page | bytes | None:
+    def cached(self, place: RunEntry) -> RunPage | bytes | None:
         if (found := self._cache.get(place)) is None:
             return self.pinned.get(place)
         self._cache.move_to_end(place)
         return found
 
-    def cache(self, place: Place, content: Page | bytes, max_bytes: int) -> None:
+    def cache(self, place: RunEntry, content: RunPage | bytes, max_bytes: int) -> None:
         """Add an entry that is not cached, and drop the least recently used above `max_bytes`."""
         self._cache[place] = content
         self._cached_bytes += _memory_of(content)
@@ -277,5 +279,5 @@ class RetainedTable:
             self._cached_bytes -= _memory_of(self._cache.pop(place))
 
 
-def _memory_of(content: Page | bytes) -> int:
-    return OVERHEAD_BYTES + (content.memory_bytes if isinstance(content, Page) else len(content))
+def _memory_of(content: RunPage | bytes) -> int:
+    return OVERHEAD_BYTES + (content.memory_bytes if isinstance(content, RunPage) else len(content))

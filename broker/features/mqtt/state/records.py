@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
-from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_fields import FieldReader, Writer
 from broker.topic.state.record_format import FeatureRecord, RecordFormat
 from magnetar.errors import CorruptRecord
 
@@ -80,7 +80,7 @@ class Acknowledged(NamedTuple):
     packet_id: int
 
 
-class Received(NamedTuple):
+class PacketReceived(NamedTuple):
     """Whether the log has the client's message with QoS 2 and this packet id."""
 
     session: int
@@ -234,7 +234,7 @@ MqttChange = (
     | Sent
     | Released
     | Acknowledged
-    | Received
+    | PacketReceived
     | Lagging
     | Retained
     | Skipping
@@ -255,16 +255,16 @@ MqttChange = (
 )
 """The position of each type here is its stored number, so new types go last."""
 
-RepeatableChange = Acknowledged | Released | Received
+RepeatableChange = Acknowledged | Released | PacketReceived
 """Applying a list of these a second time changes nothing."""
 
 _TYPES: Final[tuple[Any, ...]] = get_args(MqttChange)
 _NUMBERS: Final = {kind: number for number, kind in enumerate(_TYPES)}
-_BY_TYPE: Final[dict[type, Callable[[Reader], object]]] = {
-    int: Reader.number,
+_BY_TYPE: Final[dict[type, Callable[[FieldReader], object]]] = {
+    int: FieldReader.number,
     bool: lambda data: bool(data.number()),
-    str: Reader.text,
-    bytes: Reader.blob,
+    str: FieldReader.text,
+    bytes: FieldReader.blob,
 }
 _FIELDS: Final = [[_BY_TYPE[one] for one in get_type_hints(kind).values()] for kind in _TYPES]
 
@@ -296,7 +296,7 @@ def records_of(routed_ordinal: int, changes: Iterable[MqttChange]) -> list[MqttC
 
 def changes_in(data: bytes) -> Iterator[MqttChange]:
     """Decode the joined parts of `records_of`."""
-    reader = Reader(data)
+    reader = FieldReader(data)
     while reader.at < len(data):
         if (number := reader.number()) >= len(_TYPES):
             raise CorruptRecord(f"unknown change {number} of an MQTT session; upgrade this broker")
@@ -307,7 +307,7 @@ def _write(record: MqttChanged) -> Writer:
     return Writer(KIND).values(record.routed_ordinal, record.is_first, record.is_last, record.data)
 
 
-def _read(data: Reader) -> MqttChanged:
+def _read(data: FieldReader) -> MqttChanged:
     return MqttChanged(data.number(), bool(data.number()), bool(data.number()), data.blob())
 
 

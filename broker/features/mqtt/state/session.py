@@ -15,8 +15,8 @@ from broker.features.mqtt.state.records import (
     MqttChange,
     Numbered,
     Opened,
+    PacketReceived,
     Queued,
-    Received,
     Released,
     Sent,
     Skipping,
@@ -165,7 +165,7 @@ class MqttSession:
         yield from self.subscriptions.values()
         if self.retained is not None:
             yield from self.retained.snapshot(self.id)
-        yield from (Received(self.id, one, True) for one in sorted(self.received))
+        yield from (PacketReceived(self.id, one, True) for one in sorted(self.received))
         if self.lagging_from is not None:
             yield Lagging(self.id, True, self.lagging_from)
         yield from self.deferred.values()

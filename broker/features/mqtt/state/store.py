@@ -23,11 +23,11 @@ from broker.features.mqtt.state.records import (
     MqttChanged,
     Numbered,
     Opened,
+    PacketReceived,
     QueueCleared,
     Queued,
     ReadEnded,
     Reading,
-    Received,
     Released,
     Retained,
     RetainedSent,
@@ -159,7 +159,7 @@ class MqttStore:
         elif isinstance(change, Released):
             session.in_flight[change.packet_id] = None
             session.forget_retained(change.packet_id)
-        elif isinstance(change, Received):
+        elif isinstance(change, PacketReceived):
             received = session.received
             (received.add if change.is_stored else received.discard)(change.packet_id)
         else:

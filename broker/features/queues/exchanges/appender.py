@@ -75,7 +75,7 @@ class Publisher:
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _WaitingAppend:
     message: Message
     size_bytes: int
     deliver_at_ms: int
@@ -84,7 +84,7 @@ class _Waiting:
     publisher: Publisher | None
 
 
-def _report(finished: Iterable[_Waiting], error: MagnetarError | None) -> None:
+def _report(finished: Iterable[_WaitingAppend], error: MagnetarError | None) -> None:
     for on_stored, group in groupby(finished, attrgetter("on_stored")):
         together = [*group]
         on_stored(together[0].index, together[-1].index + 1, error)
@@ -101,7 +101,7 @@ class Appender:
         self._queue = queue
         self._clock = link.context.clock
         self.producer_name = f"{QUEUE_PRODUCER_PREFIX}{link.context.random.getrandbits(96):x}"
-        self._waiting: deque[_Waiting] = deque()
+        self._waiting: deque[_WaitingAppend] = deque()
         self._next_sequence_id = 0
         self._topic_max_bytes = 0
         self._is_busy = self._counts_publishers = False
@@ -124,7 +124,7 @@ class Appender:
         for index, message in enumerate(messages):
             due_ms = self._clock.wall_ms() + message.delay_ms if is_delayed else 0
             self._waiting.append(
-                _Waiting(message, sizes[index], due_ms, on_stored, index, publisher)
+                _WaitingAppend(message, sizes[index], due_ms, on_stored, index, publisher)
             )
         if not self._is_busy:
             self._is_busy = True
@@ -171,13 +171,13 @@ class Appender:
             request = Request(append=batch, publisher=new.id if new else "")
             self._link.request(request, partial(self._responded, taken, new))
 
-    def _separate_new_publisher(self, taken: list[_Waiting]) -> Publisher | None:
+    def _separate_new_publisher(self, taken: list[_WaitingAppend]) -> Publisher | None:
         """Shorten a batch, so that the refusal of a new publisher concerns no other's messages.
 
         Return the publisher of the batch, if the owner does not count it yet.
         """
 
-        def new_of(one: _Waiting) -> Publisher | None:
+        def new_of(one: _WaitingAppend) -> Publisher | None:
             return None if one.publisher in self._counted else one.publisher
 
         new = new_of(taken[0])
@@ -187,7 +187,7 @@ class Appender:
         return new
 
     def _responded(
-        self, taken: list[_Waiting], new: Publisher | None, response: Response | MagnetarError
+        self, taken: list[_WaitingAppend], new: Publisher | None, response: Response | MagnetarError
     ) -> None:
         if isinstance(response, Response):
             self._counts_publishers = response.counts_publishers
@@ -206,7 +206,7 @@ class Appender:
             taken = []
         self._finish(taken, response)
 
-    def _finish(self, taken: list[_Waiting], response: Response | MagnetarError) -> None:
+    def _finish(self, taken: list[_WaitingAppend], response: Response | MagnetarError) -> None:
         stored, error = (
             (0, response) if isinstance(response, Exception) else (response.messages, None)
         )

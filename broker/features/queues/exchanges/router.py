@@ -22,7 +22,7 @@ from broker.features.queues.exchanges.mqtt_link import MqttSessionsLink
 from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.queue_locator import QueueLocator
 from broker.features.queues.exchanges.unroutable import UnroutableLog
-from broker.features.queues.routing.deaths import Reason, dead_letter, is_cycle
+from broker.features.queues.routing.deaths import DeathReason, dead_letter, is_cycle
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.policies import Policies
 from broker.features.queues.routing.topology import Topology
@@ -234,7 +234,9 @@ class Router:
         with suppress(MagnetarError):
             if exchange is not None:
                 now_ms = self._context.clock.wall_ms()
-                letter = dead_letter(message, queue.name, Reason.MAX_LENGTH, now_ms, exchange, key)
+                letter = dead_letter(
+                    message, queue.name, DeathReason.MAX_LENGTH, now_ms, exchange, key
+                )
                 routed = (await self.topology(namespace)).route(exchange, letter)
                 targets = [one for one in routed if not is_cycle(letter, one.name)]
             self.counters.dead_lettered += bool(targets)

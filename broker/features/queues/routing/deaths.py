@@ -4,15 +4,15 @@ from enum import StrEnum
 from typing import Any
 
 from broker.features.queues.routing.message import (
+    BasicProperty,
     Message,
-    Property,
     join_properties,
     parse_properties,
 )
 from broker.features.queues.routing.table import Table, Timestamp
 
 
-class Reason(StrEnum):
+class DeathReason(StrEnum):
     """Why a message became a dead letter, as written in the header `x-death`."""
 
     REJECTED = "rejected"
@@ -22,7 +22,7 @@ class Reason(StrEnum):
 
 
 def dead_letter(
-    message: Message, queue: str, reason: Reason, now_ms: int, exchange: str, key: str | None
+    message: Message, queue: str, reason: DeathReason, now_ms: int, exchange: str, key: str | None
 ) -> Message:
     """Return the message to publish to the dead-letter exchange. `key` replaces its keys."""
     fields, headers = dict(message.properties.fields), message.properties.headers
@@ -34,7 +34,7 @@ def dead_letter(
         "routing-keys": message.routing_keys,
         "time": Timestamp(now_ms // 1000),
     }
-    if (expiration := fields.pop(Property.EXPIRATION, None)) is not None:
+    if (expiration := fields.pop(BasicProperty.EXPIRATION, None)) is not None:
         death["original-expiration"] = expiration.decode()
     others, published = [], message.published_deaths
     for from_end, one in enumerate(reversed(_deaths(message))):
@@ -64,7 +64,7 @@ def is_cycle(letter: Message, target: str) -> bool:
     """Return whether a dead letter was in this queue, and no consumer has rejected it since."""
     deaths = _deaths(letter)
     for one in deaths[: max(len(deaths) - letter.published_deaths, 1)]:
-        if one.get("reason") in (Reason.REJECTED, Reason.DELIVERY_LIMIT):
+        if one.get("reason") in (DeathReason.REJECTED, DeathReason.DELIVERY_LIMIT):
             return False
         if one.get("queue") == target:
             return True

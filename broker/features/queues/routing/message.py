@@ -38,7 +38,7 @@ _ENVELOPE: Final = bytes([WireProtocol.AMQP])
 _ENVELOPES: Final = next(one for one in COLUMNS if one.flag == Flag.ENVELOPES)
 
 
-class Property(IntEnum):
+class BasicProperty(IntEnum):
     """The properties in their encoded order."""
 
     CONTENT_TYPE = 0
@@ -57,11 +57,15 @@ class Property(IntEnum):
     CLUSTER_ID = 13
 
 
-Fields = dict[Property, bytes]
+Fields = dict[BasicProperty, bytes]
 """The encoded value of each property that is present, without its length."""
 
-_FIXED_BYTES: Final = {Property.DELIVERY_MODE: 1, Property.PRIORITY: 1, Property.TIMESTAMP: 8}
-_FLAGS: Final = [(one, 0x8000 >> one) for one in Property]
+_FIXED_BYTES: Final = {
+    BasicProperty.DELIVERY_MODE: 1,
+    BasicProperty.PRIORITY: 1,
+    BasicProperty.TIMESTAMP: 8,
+}
+_FLAGS: Final = [(one, 0x8000 >> one) for one in BasicProperty]
 
 
 def split_properties(data: bytes) -> Fields:
@@ -70,7 +74,7 @@ def split_properties(data: bytes) -> Fields:
     for name, flag in _FLAGS:
         if flags & flag:
             if not (size := _FIXED_BYTES.get(name)):
-                start, at = at, at + (4 if name is Property.HEADERS else 1)
+                start, at = at, at + (4 if name is BasicProperty.HEADERS else 1)
                 size = int.from_bytes(data[start:at], "big")
             fields[name], at = data[at : at + size], at + size
     if at != len(data) or flags & 3:
@@ -82,7 +86,7 @@ def join_properties(fields: Fields) -> bytes:
     """Encode properties with their flags. This is the inverse of `split_properties`."""
     parts = [sum(0x8000 >> name for name in fields).to_bytes(2, "big")]
     for name, value in sorted(fields.items()):
-        if name is Property.HEADERS:
+        if name is BasicProperty.HEADERS:
             value = long_string(value)
         elif name not in _FIXED_BYTES:
             value = bytes([len(value)]) + value
@@ -109,8 +113,8 @@ class Properties(NamedTuple):
 
     def with_headers(self, changed: Mapping[str, Any], *removed: str) -> Properties:
         """Return a copy with some headers set, and others removed."""
-        headers = replace_fields(self.fields.get(Property.HEADERS, b""), changed, *removed)
-        return self.changed({Property.HEADERS: headers})
+        headers = replace_fields(self.fields.get(BasicProperty.HEADERS, b""), changed, *removed)
+        return self.changed({BasicProperty.HEADERS: headers})
 
 
 def parse_properties(encoded: bytes) -> Properties:
@@ -120,10 +124,10 @@ def parse_properties(encoded: bytes) -> Properties:
 
 def _parse(encoded: bytes) -> Properties:
     fields, ttl_ms = split_properties(encoded), 0
-    headers = decode_table(fields.get(Property.HEADERS, b""))
+    headers = decode_table(fields.get(BasicProperty.HEADERS, b""))
     if len(headers) > MAX_PROPERTIES:
         raise InvalidArgument(f"too many headers: {len(headers):,}; the limit is {MAX_PROPERTIES}")
-    if (expiration := fields.get(Property.EXPIRATION)) is not None:
+    if (expiration := fields.get(BasicProperty.EXPIRATION)) is not None:
         if not expiration.isdigit() or int(expiration) > MAX_TTL_MS:
             raise InvalidArgument(
                 f"invalid expiration {quoted(expiration.decode(errors='replace'))}; give 0 to"
@@ -132,13 +136,13 @@ def _parse(encoded: bytes) -> Properties:
         ttl_ms = max(int(expiration), ZERO_TTL_MS)
     texts = {name: text for name, one in headers.items() if (text := _text(one)) is not None}
     texts.pop(PUBLISHED_DEATHS, None)
-    timestamp_ms = int.from_bytes(fields.get(Property.TIMESTAMP, b""), "big") * 1000
+    timestamp_ms = int.from_bytes(fields.get(BasicProperty.TIMESTAMP, b""), "big") * 1000
     return Properties(
         encoded=encoded,
         fields=fields,
         headers=headers,
         texts=texts,
-        priority=fields.get(Property.PRIORITY, b"\0")[0],
+        priority=fields.get(BasicProperty.PRIORITY, b"\0")[0],
         ttl_ms=ttl_ms,
         timestamp_ms=timestamp_ms if timestamp_ms < 1 << 63 else 0,
         size_bytes=len(encoded)
@@ -161,15 +165,15 @@ def properties_of(
     headers: Mapping[str, Any], priority: int = 0, ttl_ms: int = 0, timestamp_ms: int = 0
 ) -> Properties:
     """Return the properties of a message from a client of another protocol."""
-    fields = {Property.DELIVERY_MODE: b"\2"}
+    fields = {BasicProperty.DELIVERY_MODE: b"\2"}
     if headers:
-        fields[Property.HEADERS] = encode_table(headers)
+        fields[BasicProperty.HEADERS] = encode_table(headers)
     if priority:
-        fields[Property.PRIORITY] = bytes([priority])
+        fields[BasicProperty.PRIORITY] = bytes([priority])
     if ttl_ms:
-        fields[Property.EXPIRATION] = b"%d" % ttl_ms
+        fields[BasicProperty.EXPIRATION] = b"%d" % ttl_ms
     if timestamp_ms > 0:
-        fields[Property.TIMESTAMP] = (timestamp_ms // 1000).to_bytes(8, "big")
+        fields[BasicProperty.TIMESTAMP] = (timestamp_ms // 1000).to_bytes(8, "big")
     return parse_properties(join_properties(fields))
 
 

@@ -6,7 +6,7 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from broker.api.internal_topics import QUEUE_SUBSCRIPTION
-from broker.features.queues.routing.message import MAX_TTL_MS, Message, Property
+from broker.features.queues.routing.message import MAX_TTL_MS, BasicProperty, Message
 from broker.features.queues.routing.policies import (
     CLASSIC,
     EXCHANGE,
@@ -93,7 +93,7 @@ class Exchange:
         return _text(decode_table(self.arguments), "alternate-exchange")
 
     @cached_property
-    def hashed(self) -> str | Property | None:
+    def hashed(self) -> str | BasicProperty | None:
         """The header or property that it hashes instead of the key. Raises InvalidArgument."""
         if self.match_type is not MatchType.HASH:
             return None
@@ -102,7 +102,7 @@ class Exchange:
             return _text(table, "hash-header")
         if "hash-header" in table:
             raise InvalidArgument("hash-header and hash-property exclude each other; give one")
-        return Property[_choice(table, "hash-property", *_HASHED_PROPERTIES).upper()]
+        return BasicProperty[_choice(table, "hash-property", *_HASHED_PROPERTIES).upper()]
 
     def hashed_value(self, message: Message) -> object:
         """Return the value by which a consistent-hash exchange routes, or None if it is missing."""
@@ -111,7 +111,9 @@ class Exchange:
         if isinstance(hashed, str):
             return message.properties.headers.get(hashed)
         value = message.properties.fields.get(hashed)
-        return b"%d" % int.from_bytes(value) if value and hashed is Property.TIMESTAMP else value
+        return (
+            b"%d" % int.from_bytes(value) if value and hashed is BasicProperty.TIMESTAMP else value
+        )
 
     def check_same(self, wanted: Exchange) -> None:
         """Raise ResourceExists unless a declaration agrees with this exchange."""

@@ -53,7 +53,7 @@ def decoded_query(query: Mapping[str, str]) -> dict[str, str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class PageCall:
     """An authorized request. Handlers take the names of what they act on only from `resource`."""
 
     principal: Principal
@@ -105,12 +105,12 @@ class Call:
 
 
 @dataclass(frozen=True, slots=True)
-class Page:
+class ConsolePage:
     """A view. `name` is its path and the name of its template."""
 
     name: str
     operation: ops.Declared
-    handler: Callable[[Call], Awaitable[Values]]
+    handler: Callable[[PageCall], Awaitable[Values]]
     scope: tuple[str, ...] = ()
     """The query parameters that name the resource to authorize."""
     is_scope_optional: bool = False
@@ -143,9 +143,9 @@ class Action:
 
     name: str
     operation: ops.Declared
-    handler: Callable[[Call], Awaitable[Done]]
+    handler: Callable[[PageCall], Awaitable[Done]]
     scope: tuple[str, ...] = ()
-    ask: Callable[[Call], Awaitable[Question | None]] | None = None
+    ask: Callable[[PageCall], Awaitable[Question | None]] | None = None
     is_scope_optional: bool = False
     subscription: str = ""
     is_group: bool = False
@@ -155,7 +155,7 @@ class Action:
     """Takes the fields of the form and the query, and returns what `scope` cannot name."""
 
 
-def resource_of(target: Page | Action, query: Mapping[str, str]) -> Resource:
+def resource_of(target: ConsolePage | Action, query: Mapping[str, str]) -> Resource:
     """Return the resource that a request names. Raises InvalidArgument."""
     names = {name: query.get(name, "") for name in target.scope}
     if not target.is_scope_optional and not all(names.values()):

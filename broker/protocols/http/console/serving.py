@@ -20,8 +20,8 @@ from broker.protocols.handler import HandlerContext
 from broker.protocols.http.console.addresses import requested_address
 from broker.protocols.http.console.page import (
     Action,
-    Call,
-    Page,
+    ConsolePage,
+    PageCall,
     Values,
     decoded_query,
     resource_of,
@@ -87,7 +87,9 @@ _SUBJECTS: Final = (
     queue_policy_pages,
     dead_letter_pages,
 )
-PAGES: Final[Mapping[str, Page]] = {one.name: one for each in _SUBJECTS for one in each.PAGES}
+PAGES: Final[Mapping[str, ConsolePage]] = {
+    one.name: one for each in _SUBJECTS for one in each.PAGES
+}
 ACTIONS: Final[Mapping[str, Action]] = {one.name: one for each in _SUBJECTS for one in each.ACTIONS}
 STATIC: Final = {
     "console.css": "text/css",
@@ -205,12 +207,12 @@ class _Request:
         with suppress(LoginOutdated):  # it can still sign in
             self._is_superuser = await access.allows(principal, "policies.get", Resource())
 
-    async def _show(self, page: Page) -> web.Response:
+    async def _show(self, page: ConsolePage) -> web.Response:
         resource = await self._resource(page)
         async with self._administration.request(
             self._principal, page.operation, resource, audit=None, timeout_s=PAGE_TIMEOUT_S
         ) as api:
-            call = Call(
+            call = PageCall(
                 self._principal,
                 api,
                 self._broker,
@@ -232,7 +234,7 @@ class _Request:
             }
         return self._render(values.get("template", page.name or "overview"), values)
 
-    async def _resource(self, target: Page | Action) -> Resource:
+    async def _resource(self, target: ConsolePage | Action) -> Resource:
         await self._broker.permit(self._principal, "cluster.get", Resource())
         return resource_of(target, self._query)
 
@@ -266,8 +268,8 @@ class _Request:
         if action.resource is not None:
             resource = action.resource(form | self._query)
 
-        def call_with(api: AdministrationApi) -> Call:
-            return Call(
+        def call_with(api: AdministrationApi) -> PageCall:
+            return PageCall(
                 principal=self._principal,
                 administration=api,
                 broker=self._broker,

@@ -14,7 +14,13 @@ from broker.features.queues.routing.values import Binding
 from broker.protocols.http.rabbitmq.exchanges import EXCHANGE, exchange_name, on_exchange
 from broker.protocols.http.rabbitmq.listing import listed
 from broker.protocols.http.rabbitmq.queues import QUEUE, shown_queues
-from broker.protocols.http.rabbitmq.route import Call, Json, Reply, Route, list_routes
+from broker.protocols.http.rabbitmq.route import (
+    Json,
+    ManagementCall,
+    ManagementRoute,
+    Reply,
+    list_routes,
+)
 from broker.service.administration import operations as ops
 from broker.service.administration.definitions.values import virtual_host_of
 from broker.service.administration.queues.exchanges import json_value
@@ -50,11 +56,11 @@ def _from(topology: Topology, source: str) -> Iterable[Binding]:
     return (Binding("", one.name, one.name) for one in shown_queues(topology))
 
 
-def _listed(call: Call, bindings: Iterable[Binding]) -> object:
+def _listed(call: ManagementCall, bindings: Iterable[Binding]) -> object:
     return listed(call, [_described(call.namespace, one) for one in sorted(bindings)])
 
 
-async def _list(call: Call) -> object:
+async def _list(call: ManagementCall) -> object:
     def described(namespace: str, topology: Topology) -> list[Json]:
         bindings = sorted([*_from(topology, ""), *topology.bindings()])
         return [_described(namespace, one) for one in bindings]
@@ -62,31 +68,31 @@ async def _list(call: Call) -> object:
     return listed(call, await call.from_topologies(described))
 
 
-async def _of_queue(call: Call) -> object:
+async def _of_queue(call: ManagementCall) -> object:
     topology = await call.topology()
     name = topology.queue(call.path["queue"]).name
     return _listed(call, [Binding("", name, name), *topology.bindings_to(name)])
 
 
-async def _of_source(call: Call) -> object:
+async def _of_source(call: ManagementCall) -> object:
     topology = await call.topology()
     source = topology.exchange(exchange_name(call.path["exchange"]))
     return _listed(call, _from(topology, source.name))
 
 
-async def _of_destination(call: Call) -> object:
+async def _of_destination(call: ManagementCall) -> object:
     topology = await call.topology()
     destination = topology.exchange(exchange_name(call.path["exchange"]))
     return _listed(call, topology.bindings_to(destination.name, is_exchange=True))
 
 
-def _ends(call: Call, to_exchange: bool) -> Binding:
+def _ends(call: ManagementCall, to_exchange: bool) -> Binding:
     source, destination = exchange_name(call.path["exchange"]), call.path["destination"]
     destination = exchange_name(destination) if to_exchange else destination
     return Binding(source, destination, to_exchange=to_exchange)
 
 
-async def _between(call: Call, to_exchange: bool) -> list[Binding]:
+async def _between(call: ManagementCall, to_exchange: bool) -> list[Binding]:
     ends = _ends(call, to_exchange)
     return [
         one
@@ -95,7 +101,7 @@ async def _between(call: Call, to_exchange: bool) -> list[Binding]:
     ]
 
 
-async def _named(call: Call, to_exchange: bool) -> Binding:
+async def _named(call: ManagementCall, to_exchange: bool) -> Binding:
     key = call.path["key"]
     for one in await _between(call, to_exchange):
         if _properties_key(one) == key:
@@ -103,15 +109,15 @@ async def _named(call: Call, to_exchange: bool) -> Binding:
     raise ResourceNotFound(f"no binding has the properties_key {quoted(key)}; list the bindings")
 
 
-async def _list_between(call: Call, to_exchange: bool) -> object:
+async def _list_between(call: ManagementCall, to_exchange: bool) -> object:
     return _listed(call, await _between(call, to_exchange))
 
 
-async def _get(call: Call, to_exchange: bool) -> Json:
+async def _get(call: ManagementCall, to_exchange: bool) -> Json:
     return _described(call.namespace, await _named(call, to_exchange))
 
 
-async def _bind(call: Call, to_exchange: bool) -> Reply:
+async def _bind(call: ManagementCall, to_exchange: bool) -> Reply:
     binding = _ends(call, to_exchange)._replace(
         routing_key=call.field("routing_key", ""),
         arguments=encode_table(call.field("arguments", Json())),
@@ -122,27 +128,29 @@ async def _bind(call: Call, to_exchange: bool) -> Reply:
     return Reply(HTTPStatus.CREATED, location="/".join(quote(one, safe="") for one in parts))
 
 
-async def _unbind(call: Call, to_exchange: bool) -> None:
+async def _unbind(call: ManagementCall, to_exchange: bool) -> None:
     binding = await _named(call, to_exchange)
     await call.api.exchanges.change_binding(call.namespace, binding, remove=True)
 
 
-def _routes_to(*, to_exchange: bool) -> tuple[Route, ...]:
+def _routes_to(*, to_exchange: bool) -> tuple[ManagementRoute, ...]:
     path = f"bindings/{{vhost}}/e/{{exchange}}/{'e' if to_exchange else 'q'}/{{destination}}"
     named, bound = f"{path}/{{key}}", partial(partial, to_exchange=to_exchange)
     return (
-        Route("GET", path, ops.Exchanges.bindings, bound(_list_between)),
-        Route("POST", path, ops.Exchanges.change_binding, bound(_bind), on_exchange),
-        Route("GET", named, ops.Exchanges.bindings, bound(_get)),
-        Route("DELETE", named, ops.Exchanges.change_binding, bound(_unbind), on_exchange),
+        ManagementRoute("GET", path, ops.Exchanges.bindings, bound(_list_between)),
+        ManagementRoute("POST", path, ops.Exchanges.change_binding, bound(_bind), on_exchange),
+        ManagementRoute("GET", named, ops.Exchanges.bindings, bound(_get)),
+        ManagementRoute("DELETE", named, ops.Exchanges.change_binding, bound(_unbind), on_exchange),
     )
 
 
 ROUTES: Final = (
     *list_routes("bindings", ops.Exchanges.bindings, _list),
-    Route("GET", f"{QUEUE}/bindings", ops.QueueLists.topology, _of_queue),
-    Route("GET", f"{EXCHANGE}/bindings/source", ops.QueueLists.topology, _of_source),
-    Route("GET", f"{EXCHANGE}/bindings/destination", ops.QueueLists.topology, _of_destination),
+    ManagementRoute("GET", f"{QUEUE}/bindings", ops.QueueLists.topology, _of_queue),
+    ManagementRoute("GET", f"{EXCHANGE}/bindings/source", ops.QueueLists.topology, _of_source),
+    ManagementRoute(
+        "GET", f"{EXCHANGE}/bindings/destination", ops.QueueLists.topology, _of_destination
+    ),
     *_routes_to(to_exchange=False),
     *_routes_to(to_exchange=True),
 )

@@ -6,7 +6,7 @@ from broker.features.queues.routing.values import DELAYED_TYPE, MatchType
 from broker.protocols.http.rabbitmq.connections import connections_of
 from broker.protocols.http.rabbitmq.listing import listed, with_columns
 from broker.protocols.http.rabbitmq.queues import depth, listed_queues, message_stats
-from broker.protocols.http.rabbitmq.route import Call, Json, Route
+from broker.protocols.http.rabbitmq.route import Json, ManagementCall, ManagementRoute
 from broker.service.administration import operations as ops
 from magnetar import __version__
 from magnetar.abridge import quoted
@@ -27,7 +27,7 @@ def listeners_of(broker: BrokerRegistration) -> list[Json]:
     ]
 
 
-async def _overview(call: Call) -> Json:
+async def _overview(call: ManagementCall) -> Json:
     queues = await listed_queues(call)
     known = [one.usage for one in queues if one.usage]
     exchanges = await call.from_topologies(lambda _, topology: [len(topology.exchanges)])
@@ -78,24 +78,24 @@ def _node(one: BrokerRegistration) -> Json:
     }
 
 
-async def _nodes(call: Call) -> object:
+async def _nodes(call: ManagementCall) -> object:
     return listed(call, [*map(_node, call.broker.directory.all())])
 
 
-async def _get_node(call: Call) -> Json:
+async def _get_node(call: ManagementCall) -> Json:
     for one in call.broker.directory.all():
         if one.broker_id == call.path["node"]:
             return _node(one)
     raise ResourceNotFound(f"no broker {quoted(call.path['node'])} is running; list the nodes")
 
 
-async def _name(call: Call) -> Json:
+async def _name(call: ManagementCall) -> Json:
     return {"name": call.context.cluster_id}
 
 
 ROUTES: Final = (
-    Route("GET", "overview", ops.ANY_ROLE, _overview),
-    Route("GET", "cluster-name", ops.ANY_ROLE, _name),
-    Route("GET", "nodes", ops.ANY_ROLE, _nodes),
-    Route("GET", "nodes/{node}", ops.ANY_ROLE, _get_node),
+    ManagementRoute("GET", "overview", ops.ANY_ROLE, _overview),
+    ManagementRoute("GET", "cluster-name", ops.ANY_ROLE, _name),
+    ManagementRoute("GET", "nodes", ops.ANY_ROLE, _nodes),
+    ManagementRoute("GET", "nodes/{node}", ops.ANY_ROLE, _get_node),
 )

@@ -6,7 +6,7 @@ from typing import Final
 
 from broker.access.rules import Resource
 from broker.protocols.http.rabbitmq.listing import listed
-from broker.protocols.http.rabbitmq.route import Call, Json, Route
+from broker.protocols.http.rabbitmq.route import Json, ManagementCall, ManagementRoute
 from broker.service.administration import operations as ops
 from broker.service.administration.clients.connections import ConnectionFilter
 from broker.service.administration.definitions.values import virtual_host_of
@@ -18,7 +18,7 @@ from metadata.brokers import AMQP
 from tenants.roles import split_role
 
 
-async def _administered(call: Call) -> list[str]:
+async def _administered(call: ManagementCall) -> list[str]:
     """Return the tenants whose connections the caller may list. "" stands for all."""
     if "vhost" in call.path:
         tenants: Iterable[str] = [call.namespace.partition("/")[0]]
@@ -29,7 +29,7 @@ async def _administered(call: Call) -> list[str]:
     return [one for one in tenants if await call.may(ops.ClientConnections.list, Resource(one))]
 
 
-async def connections_of(call: Call, *, needs_all: bool = False) -> list[ConnectionInfo]:
+async def connections_of(call: ManagementCall, *, needs_all: bool = False) -> list[ConnectionInfo]:
     """Return the connections that the caller may list, to the path's virtual host if it has one.
 
     If the caller `needs_all`, raise ConnectionFailed unless all brokers respond.
@@ -49,7 +49,7 @@ async def connections_of(call: Call, *, needs_all: bool = False) -> list[Connect
     return [one for one in found.values() if is_anywhere or one.namespace == call.namespace]
 
 
-async def close_all(call: Call, connections: Iterable[ConnectionInfo]) -> None:
+async def close_all(call: ManagementCall, connections: Iterable[ConnectionInfo]) -> None:
     """Close those of the connections that are still open."""
     for one in connections:
         tenant = min(one.tenants, default="")
@@ -90,13 +90,13 @@ def _described(one: ConnectionInfo) -> Json:
     }
 
 
-async def _list(call: Call) -> object:
+async def _list(call: ManagementCall) -> object:
     if "vhost" in call.path:
         await call.namespaces()
     return listed(call, [*map(_described, await connections_of(call))])
 
 
-async def _named(call: Call) -> ConnectionInfo:
+async def _named(call: ManagementCall) -> ConnectionInfo:
     name = call.path["name"]
     for needs_all in (False, True):  # it may be at a broker that does not respond
         for one in await connections_of(call, needs_all=needs_all):
@@ -105,25 +105,25 @@ async def _named(call: Call) -> ConnectionInfo:
     raise ResourceNotFound(f"no connection {quoted(name)}; it may have ended")
 
 
-async def _get(call: Call) -> Json:
+async def _get(call: ManagementCall) -> Json:
     return _described(await _named(call))
 
 
-async def _close(call: Call) -> None:
+async def _close(call: ManagementCall) -> None:
     await close_all(call, [await _named(call)])
 
 
-async def _close_user(call: Call) -> None:
+async def _close_user(call: ManagementCall) -> None:
     if not await _administered(call):
         await call.permit(ops.ClientConnections.close, Resource())
     await close_all(call, await connections_of(call, needs_all=True))
 
 
 ROUTES: Final = (
-    Route("GET", "connections", ops.ANY_ROLE, _list),
-    Route("GET", "vhosts/{vhost}/connections", ops.ClientConnections.list, _list),
-    Route("GET", "connections/{name}", ops.ANY_ROLE, _get),
-    Route("DELETE", "connections/{name}", ops.ANY_ROLE, _close),
-    Route("GET", "connections/username/{user}", ops.ANY_ROLE, _list),
-    Route("DELETE", "connections/username/{user}", ops.ANY_ROLE, _close_user),
+    ManagementRoute("GET", "connections", ops.ANY_ROLE, _list),
+    ManagementRoute("GET", "vhosts/{vhost}/connections", ops.ClientConnections.list, _list),
+    ManagementRoute("GET", "connections/{name}", ops.ANY_ROLE, _get),
+    ManagementRoute("DELETE", "connections/{name}", ops.ANY_ROLE, _close),
+    ManagementRoute("GET", "connections/username/{user}", ops.ANY_ROLE, _list),
+    ManagementRoute("DELETE", "connections/username/{user}", ops.ANY_ROLE, _close_user),
 )

@@ -3,20 +3,20 @@
 from typing import Final
 
 from broker.protocols.http.rabbitmq.bodies import read_content
-from broker.protocols.http.rabbitmq.route import Call, Json, Route
+from broker.protocols.http.rabbitmq.route import Json, ManagementCall, ManagementRoute
 from broker.service.administration import operations as ops
 from magnetar.admin.exchange_values import MAX_DEFINITIONS_BYTES
 
 
-async def _export(call: Call) -> Json:
+async def _export(call: ManagementCall) -> Json:
     return await call.api.exporter.of_namespaces()
 
 
-async def _export_one(call: Call) -> Json:
+async def _export_one(call: ManagementCall) -> Json:
     return await call.api.exporter.of_one(*await call.namespaces())
 
 
-async def _import(call: Call) -> Json | None:
+async def _import(call: ManagementCall) -> Json | None:
     """Tools ignore the response's body, so a lack of permission refuses the whole import."""
     (into,) = await call.namespaces() if "vhost" in call.path else ("",)
     size_bytes = call.request.content_length
@@ -29,10 +29,10 @@ async def _import(call: Call) -> Json | None:
 
 
 ROUTES: Final = (
-    Route("GET", "definitions", ops.DefinitionsExporter.of_namespaces, _export),
-    Route("GET", "definitions/{vhost}", ops.DefinitionsExporter.of_one, _export_one),
+    ManagementRoute("GET", "definitions", ops.DefinitionsExporter.of_namespaces, _export),
+    ManagementRoute("GET", "definitions/{vhost}", ops.DefinitionsExporter.of_one, _export_one),
     *(
-        Route("POST", path, operation, _import, reads_body=True)
+        ManagementRoute("POST", path, operation, _import, reads_body=True)
         for path, operation in (
             ("definitions", ops.DefinitionsImporter.run),
             ("definitions/{vhost}", ops.Exchanges.set_policy),

@@ -9,7 +9,15 @@ from broker.features.queues.routing.table import decode_table, encode_table
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Exchange
 from broker.protocols.http.rabbitmq.listing import listed, with_columns
-from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route, list_routes, stored
+from broker.protocols.http.rabbitmq.route import (
+    Json,
+    ManagementCall,
+    ManagementRoute,
+    Path,
+    Reply,
+    list_routes,
+    stored,
+)
 from broker.service.administration import operations as ops
 from broker.service.administration.definitions.values import namespace_of, virtual_host_of
 from broker.service.administration.queues.exchanges import json_value, routing_resource
@@ -40,19 +48,19 @@ def _described(namespace: str, one: Exchange) -> Json:
     }
 
 
-async def _list(call: Call) -> object:
+async def _list(call: ManagementCall) -> object:
     def described(namespace: str, topology: Topology) -> list[Json]:
         return [_described(namespace, one) for _, one in sorted(topology.exchanges.items())]
 
     return listed(call, await call.from_topologies(described))
 
 
-async def _get(call: Call) -> Json:
+async def _get(call: ManagementCall) -> Json:
     found = (await call.topology()).exchange(exchange_name(call.path["exchange"]))
     return with_columns(call, [_described(call.namespace, found)])[0]
 
 
-async def _put(call: Call) -> Reply:
+async def _put(call: ManagementCall) -> Reply:
     wanted = Exchange(
         exchange_name(call.path["exchange"]),
         call.field("type", "direct"),
@@ -66,7 +74,7 @@ async def _put(call: Call) -> Reply:
     return stored(is_new=is_new)
 
 
-async def _delete(call: Call) -> None:
+async def _delete(call: ManagementCall) -> None:
     await call.api.exchanges.delete_exchange(
         call.namespace, exchange_name(call.path["exchange"]), if_unused=call.flag("if-unused")
     )
@@ -74,7 +82,7 @@ async def _delete(call: Call) -> None:
 
 ROUTES: Final = (
     *list_routes("exchanges", ops.Exchanges.exchanges, _list),
-    Route("GET", EXCHANGE, ops.Exchanges.exchange, _get, on_exchange),
-    Route("PUT", EXCHANGE, ops.Exchanges.declare_exchange, _put, on_exchange),
-    Route("DELETE", EXCHANGE, ops.Exchanges.delete_exchange, _delete, on_exchange),
+    ManagementRoute("GET", EXCHANGE, ops.Exchanges.exchange, _get, on_exchange),
+    ManagementRoute("PUT", EXCHANGE, ops.Exchanges.declare_exchange, _put, on_exchange),
+    ManagementRoute("DELETE", EXCHANGE, ops.Exchanges.delete_exchange, _delete, on_exchange),
 )

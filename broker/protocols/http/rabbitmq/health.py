@@ -12,7 +12,7 @@ from broker.features.queues.routing.values import Queue
 from broker.protocols.http.rabbitmq.cluster import listeners_of
 from broker.protocols.http.rabbitmq.messages import take
 from broker.protocols.http.rabbitmq.queues import on_queue
-from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route
+from broker.protocols.http.rabbitmq.route import Json, ManagementCall, ManagementRoute, Path, Reply
 from broker.service.administration import operations as ops
 from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
 
@@ -27,22 +27,22 @@ def _result(problem: str, **more: object) -> Reply:
     return Reply(HTTPStatus.OK, {"status": "ok"})
 
 
-async def _serving_problem(call: Call) -> str:
+async def _serving_problem(call: ManagementCall) -> str:
     if not call.broker.serving:
         return "this broker is not serving"
     return await call.health.metadata_problem()
 
 
-async def _in_service(call: Call) -> Reply:
+async def _in_service(call: ManagementCall) -> Reply:
     return _result(await _serving_problem(call))
 
 
-async def _alarms(call: Call) -> Reply:
+async def _alarms(call: ManagementCall) -> Reply:
     problem = await _serving_problem(call) or await call.health.storage_problem()
     return _result(problem, alarms=[{"node": call.broker.settings.broker_id, "resource": "disk"}])
 
 
-async def _virtual_hosts(call: Call) -> Reply:
+async def _virtual_hosts(call: ManagementCall) -> Reply:
     try:
         await call.from_topologies(lambda _namespace, _topology: [])
     except MagnetarError as error:
@@ -50,12 +50,12 @@ async def _virtual_hosts(call: Call) -> Reply:
     return await _in_service(call)
 
 
-def _own_listeners(call: Call) -> list[Json]:
+def _own_listeners(call: ManagementCall) -> list[Json]:
     own = (x for x in call.broker.directory.all() if x.broker_id == call.broker.settings.broker_id)
     return [one for broker in own for one in listeners_of(broker)]
 
 
-async def _port_listener(call: Call) -> Reply:
+async def _port_listener(call: ManagementCall) -> Reply:
     ports, wanted = [one["port"] for one in _own_listeners(call)], call.path["port"]
     if wanted in map(str, ports):
         return Reply(HTTPStatus.OK, {"status": "ok", "port": int(wanted)})
@@ -63,7 +63,7 @@ async def _port_listener(call: Call) -> Reply:
     return _result("No active listener", missing=missing, ports=ports)
 
 
-async def _protocol_listener(call: Call) -> Reply:
+async def _protocol_listener(call: ManagementCall) -> Reply:
     protocols = sorted(one["protocol"] for one in _own_listeners(call))
     wanted = call.path["protocols"].lower().split(",")
     if missing := [one for one in wanted if one.replace("amqp091", "amqp") not in protocols]:
@@ -71,7 +71,7 @@ async def _protocol_listener(call: Call) -> Reply:
     return Reply(HTTPStatus.OK, {"status": "ok", "protocols": protocols})
 
 
-async def _aliveness(call: Call) -> Reply:
+async def _aliveness(call: ManagementCall) -> Reply:
     """Publish a message, and get one. Concurrent tests may get each other's."""
     requests, name = call.broker.exchanges, TEST_QUEUE.name
     try:
@@ -90,14 +90,16 @@ def _on_test_queue(path: Path, principal: Principal) -> Resource:
 
 
 ROUTES: Final = (
-    Route("GET", "health/checks/alarms", ops.ANY_ROLE, _alarms),
-    Route("GET", "health/checks/local-alarms", ops.ANY_ROLE, _alarms),
-    Route("GET", "health/checks/is-in-service", ops.ANY_ROLE, _in_service),
-    Route("GET", "health/checks/ready-to-serve-clients", ops.ANY_ROLE, _in_service),
+    ManagementRoute("GET", "health/checks/alarms", ops.ANY_ROLE, _alarms),
+    ManagementRoute("GET", "health/checks/local-alarms", ops.ANY_ROLE, _alarms),
+    ManagementRoute("GET", "health/checks/is-in-service", ops.ANY_ROLE, _in_service),
+    ManagementRoute("GET", "health/checks/ready-to-serve-clients", ops.ANY_ROLE, _in_service),
     # A broker stores no copies, so stopping it endangers no quorum.
-    Route("GET", "health/checks/node-is-quorum-critical", ops.ANY_ROLE, _in_service),
-    Route("GET", "health/checks/virtual-hosts", ops.ANY_ROLE, _virtual_hosts),
-    Route("GET", "health/checks/port-listener/{port}", ops.ANY_ROLE, _port_listener),
-    Route("GET", "health/checks/protocol-listener/{protocols}", ops.ANY_ROLE, _protocol_listener),
-    Route("GET", "aliveness-test/{vhost}", ops.CONSUMING, _aliveness, _on_test_queue),
+    ManagementRoute("GET", "health/checks/node-is-quorum-critical", ops.ANY_ROLE, _in_service),
+    ManagementRoute("GET", "health/checks/virtual-hosts", ops.ANY_ROLE, _virtual_hosts),
+    ManagementRoute("GET", "health/checks/port-listener/{port}", ops.ANY_ROLE, _port_listener),
+    ManagementRoute(
+        "GET", "health/checks/protocol-listener/{protocols}", ops.ANY_ROLE, _protocol_listener
+    ),
+    ManagementRoute("GET", "aliveness-test/{vhost}", ops.CONSUMING, _aliveness, _on_test_queue),
 )

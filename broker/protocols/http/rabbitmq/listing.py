@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from broker.api.topic_pattern import TopicPattern
-from broker.protocols.http.rabbitmq.route import Call, Json
+from broker.protocols.http.rabbitmq.route import Json, ManagementCall
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument
 
@@ -23,7 +23,7 @@ class PageOutOfRange(InvalidArgument):
     """The page is beyond the last one."""
 
 
-def listed(call: Call, items: list[Json]) -> list[Json] | Json:
+def listed(call: ManagementCall, items: list[Json]) -> list[Json] | Json:
     """Return the items, or an object with one page of them if the query has `page`."""
     if sort := call.query.get("sort"):
         items = sorted(items, key=lambda one: _sort_key(_at(one, sort.split("."))))
@@ -51,7 +51,7 @@ def listed(call: Call, items: list[Json]) -> list[Json] | Json:
     }
 
 
-def with_columns(call: Call, items: list[Json]) -> list[Json]:
+def with_columns(call: ManagementCall, items: list[Json]) -> list[Json]:
     """Return the items with only the fields that `columns` names, such as `a,b.c`."""
     if not (text := call.query.get("columns")):
         return items
@@ -85,7 +85,7 @@ def _sort_key(value: object) -> tuple[int, float, str]:
     return 2, 0, value if isinstance(value, str) else json.dumps(value)
 
 
-def name_filter(call: Call) -> Callable[[str], bool]:
+def name_filter(call: ManagementCall) -> Callable[[str], bool]:
     """Return whether the query selects a name. As in RabbitMQ, it filters only with `page`."""
     wanted = call.query.get("name", "") if call.query.get("page") else ""
     if call.flag("use_regex"):
@@ -93,7 +93,7 @@ def name_filter(call: Call) -> Callable[[str], bool]:
     return lambda name: wanted.lower() in name.lower()
 
 
-def _number(call: Call, name: str, default: int) -> int:
+def _number(call: ManagementCall, name: str, default: int) -> int:
     text = call.query.get(name) or str(default)
     if not re.fullmatch(r"[1-9][0-9]{0,8}", text):
         raise InvalidPage(f"invalid {name} {quoted(text)}; use a positive integer")

@@ -8,10 +8,10 @@ from broker.access.rules import CONSUME
 from broker.cluster.links.link_pb2 import Outcome
 from broker.features.queues.exchanges.receiver import Held, Kind
 from broker.features.queues.routing.message import (
+    BasicProperty,
     Fields,
     Message,
     Properties,
-    Property,
     join_properties,
     parse_properties,
 )
@@ -19,7 +19,7 @@ from broker.features.queues.routing.table import encode_table, short_string
 from broker.protocols.http.rabbitmq.bodies import read_object
 from broker.protocols.http.rabbitmq.exchanges import EXCHANGE, exchange_name
 from broker.protocols.http.rabbitmq.queues import QUEUE, on_queue
-from broker.protocols.http.rabbitmq.route import Call, Json, Route, anywhere
+from broker.protocols.http.rabbitmq.route import Json, ManagementCall, ManagementRoute, anywhere
 from broker.service.administration import operations as ops
 from broker.service.administration.limits import PEEK_BYTES, PEEK_MESSAGES_MAX
 from broker.service.administration.queues.exchanges import json_value
@@ -32,12 +32,16 @@ OUTCOMES: Final = {
     "ack_requeue_false": Outcome.ACKNOWLEDGE,
     "reject_requeue_false": Outcome.REJECT,
 }
-_PROPERTIES: Final = {one.name.lower(): one for one in Property}
-_NUMBER_BYTES: Final = {Property.DELIVERY_MODE: 1, Property.PRIORITY: 1, Property.TIMESTAMP: 8}
+_PROPERTIES: Final = {one.name.lower(): one for one in BasicProperty}
+_NUMBER_BYTES: Final = {
+    BasicProperty.DELIVERY_MODE: 1,
+    BasicProperty.PRIORITY: 1,
+    BasicProperty.TIMESTAMP: 8,
+}
 
 
-def _encoded(name: Property, value: object) -> bytes:
-    if name is Property.HEADERS:
+def _encoded(name: BasicProperty, value: object) -> bytes:
+    if name is BasicProperty.HEADERS:
         if isinstance(value, dict) or value == []:
             return encode_table(dict(value))
     elif size := _NUMBER_BYTES.get(name):
@@ -48,19 +52,19 @@ def _encoded(name: Property, value: object) -> bytes:
     raise InvalidArgument(f"invalid property {name.name.lower()}: {quoted(value)}")
 
 
-def _properties(call: Call) -> Properties:
+def _properties(call: ManagementCall) -> Properties:
     fields = Fields()
     for name, value in call.field("properties", Json()).items():
         if name not in _PROPERTIES:
             raise InvalidArgument(f"unknown property {quoted(name)}; put it in headers")
         fields[_PROPERTIES[name]] = _encoded(_PROPERTIES[name], value)
-    user, known = fields.get(Property.USER_ID), call.principal.name
+    user, known = fields.get(BasicProperty.USER_ID), call.principal.name
     if known and user not in (None, known.encode()):
         raise InvalidArgument(f"the property user_id must be {quoted(known)}, or be left out")
     return parse_properties(join_properties(fields))
 
 
-def _payload(call: Call) -> bytes:
+def _payload(call: ManagementCall) -> bytes:
     text, encoding = call.field("payload", ""), call.field("payload_encoding", "")
     if encoding not in ("string", "base64"):
         raise InvalidArgument(f"invalid payload_encoding {quoted(encoding)}; use string or base64")
@@ -70,7 +74,7 @@ def _payload(call: Call) -> bytes:
         raise InvalidArgument(f"the payload is not valid as {encoding}: {error}") from None
 
 
-async def _publish(call: Call) -> Json:
+async def _publish(call: ManagementCall) -> Json:
     requests = call.broker.exchanges
     if name := exchange_name(call.path["exchange"]):
         await requests.may_publish(call.principal, call.namespace, name, key=None)
@@ -85,8 +89,8 @@ async def _publish(call: Call) -> Json:
     return {"routed": bool(queues)}
 
 
-def _shown(name: Property, properties: Properties) -> object:
-    if name is Property.HEADERS:
+def _shown(name: BasicProperty, properties: Properties) -> object:
+    if name is BasicProperty.HEADERS:
         return json_value(properties.headers)
     value = properties.fields[name]
     return int.from_bytes(value, "big") if name in _NUMBER_BYTES else json_value(value)
@@ -108,7 +112,7 @@ def _described(message: Message, max_bytes: int, *, is_base64: bool) -> Json:
 
 
 async def take(
-    call: Call, queue: str, count: int, outcome: Kind
+    call: ManagementCall, queue: str, count: int, outcome: Kind
 ) -> list[tuple[Message, bool, int]]:
     """Get up to `count` messages, give them this outcome, and wait for it to be durable.
 
@@ -141,7 +145,7 @@ async def take(
     return found
 
 
-async def _get(call: Call) -> list[Json]:
+async def _get(call: ManagementCall) -> list[Json]:
     call.require("count", "ackmode", "encoding")
     if (mode := call.field("ackmode", "")) not in OUTCOMES:
         raise InvalidArgument(f"invalid ackmode {quoted(mode)}; use {', '.join(OUTCOMES)}")
@@ -160,6 +164,8 @@ async def _get(call: Call) -> list[Json]:
 
 ROUTES: Final = (
     # The permission for the default exchange depends on the routing key in the body.
-    Route("POST", f"{EXCHANGE}/publish", ops.ANY_ROLE, _publish, anywhere, reads_body=True),
-    Route("POST", f"{QUEUE}/get", ops.CONSUMING, _get, on_queue),
+    ManagementRoute(
+        "POST", f"{EXCHANGE}/publish", ops.ANY_ROLE, _publish, anywhere, reads_body=True
+    ),
+    ManagementRoute("POST", f"{QUEUE}/get", ops.CONSUMING, _get, on_queue),
 )

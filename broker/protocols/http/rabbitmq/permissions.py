@@ -5,7 +5,13 @@ from typing import Final
 
 from broker.access.rules import Resource
 from broker.protocols.http.rabbitmq.listing import listed
-from broker.protocols.http.rabbitmq.route import Call, Json, Reply, Route, stored
+from broker.protocols.http.rabbitmq.route import (
+    Json,
+    ManagementCall,
+    ManagementRoute,
+    Reply,
+    stored,
+)
 from broker.service.administration import operations as ops
 from broker.service.administration.definitions.exporter import permission_fields
 from magnetar.abridge import quoted
@@ -16,7 +22,7 @@ from tenants.pattern_permissions import KINDS
 ONE: Final = "permissions/{vhost}/{user}"
 
 
-async def _role(call: Call, namespace: str) -> str:
+async def _role(call: ManagementCall, namespace: str) -> str:
     """Return the path's user, which may be given as TENANT/NAME, as a role in the namespace."""
     tenant = namespace.partition("/")[0]
     given = call.path["user"]
@@ -27,14 +33,14 @@ async def _role(call: Call, namespace: str) -> str:
     return name
 
 
-async def _held(call: Call, namespace: str) -> tuple[PatternPermission, ...]:
+async def _held(call: ManagementCall, namespace: str) -> tuple[PatternPermission, ...]:
     patterns = call.api.pattern_permissions
     if "user" not in call.path:
         return await patterns.list(namespace)
     return await patterns.of_role(namespace, await _role(call, namespace))
 
 
-async def _found(call: Call) -> list[Json]:
+async def _found(call: ManagementCall) -> list[Json]:
     """Return the permissions with the path's virtual host and user, if it has them."""
     if not (namespaces := await call.namespaces(ops.PatternPermissions.list)):
         await call.permit(ops.PatternPermissions.list, Resource(call.principal.tenant))
@@ -45,17 +51,17 @@ async def _found(call: Call) -> list[Json]:
     return found
 
 
-async def _list(call: Call) -> object:
+async def _list(call: ManagementCall) -> object:
     return listed(call, await _found(call))
 
 
-async def _get(call: Call) -> Json:
+async def _get(call: ManagementCall) -> Json:
     if not (found := await _found(call)):
         raise _not_found(call)
     return found[0]
 
 
-async def _put(call: Call) -> Reply:
+async def _put(call: ManagementCall) -> Reply:
     """The user need not be stored, because a token or a certificate can have its name."""
     call.require(*KINDS)
     role = await _role(call, call.namespace)
@@ -68,22 +74,22 @@ async def _put(call: Call) -> Reply:
     return stored(is_new=not before)
 
 
-async def _delete(call: Call) -> None:
+async def _delete(call: ManagementCall) -> None:
     if not await call.api.pattern_permissions.delete(
         call.namespace, await _role(call, call.namespace)
     ):
         raise _not_found(call)
 
 
-def _not_found(call: Call) -> ResourceNotFound:
+def _not_found(call: ManagementCall) -> ResourceNotFound:
     return ResourceNotFound(f"{quoted(call.path['user'])} has no permission in {call.namespace}")
 
 
 ROUTES: Final = (
-    Route("GET", "permissions", ops.ANY_ROLE, _list),
-    Route("GET", "users/{user}/permissions", ops.ANY_ROLE, _list),
-    Route("GET", "vhosts/{vhost}/permissions", ops.PatternPermissions.list, _list),
-    Route("GET", ONE, ops.PatternPermissions.list, _get),
-    Route("PUT", ONE, ops.PatternPermissions.set, _put),
-    Route("DELETE", ONE, ops.PatternPermissions.delete, _delete),
+    ManagementRoute("GET", "permissions", ops.ANY_ROLE, _list),
+    ManagementRoute("GET", "users/{user}/permissions", ops.ANY_ROLE, _list),
+    ManagementRoute("GET", "vhosts/{vhost}/permissions", ops.PatternPermissions.list, _list),
+    ManagementRoute("GET", ONE, ops.PatternPermissions.list, _get),
+    ManagementRoute("PUT", ONE, ops.PatternPermissions.set, _put),
+    ManagementRoute("DELETE", ONE, ops.PatternPermissions.delete, _delete),
 )

@@ -6,7 +6,14 @@ from typing import Final
 from broker.features.queues.routing.policies import Policy
 from broker.features.queues.routing.topology import Topology
 from broker.protocols.http.rabbitmq.listing import listed
-from broker.protocols.http.rabbitmq.route import Call, Json, Reply, Route, list_routes, stored
+from broker.protocols.http.rabbitmq.route import (
+    Json,
+    ManagementCall,
+    ManagementRoute,
+    Reply,
+    list_routes,
+    stored,
+)
 from broker.service.administration import operations as ops
 from broker.service.administration.definitions.values import virtual_host_of
 from magnetar.abridge import quoted
@@ -25,7 +32,7 @@ def _described(namespace: str, one: Policy) -> Json:
     }
 
 
-async def _list(call: Call, is_operator: bool) -> object:
+async def _list(call: ManagementCall, is_operator: bool) -> object:
     def described(namespace: str, topology: Topology) -> list[Json]:
         found = (one for _, one in sorted(topology.policies.by_key.items()))
         return [_described(namespace, one) for one in found if one.is_operator == is_operator]
@@ -33,17 +40,17 @@ async def _list(call: Call, is_operator: bool) -> object:
     return listed(call, await call.from_topologies(described))
 
 
-async def _find(call: Call, is_operator: bool) -> Policy | None:
+async def _find(call: ManagementCall, is_operator: bool) -> Policy | None:
     return (await call.topology()).policies.by_key.get((is_operator, call.path["name"]))
 
 
-async def _get(call: Call, is_operator: bool) -> Json:
+async def _get(call: ManagementCall, is_operator: bool) -> Json:
     if (found := await _find(call, is_operator)) is None:
         raise ResourceNotFound(f"no policy {quoted(call.path['name'])}; list the policies")
     return _described(call.namespace, found)
 
 
-async def _put(call: Call, is_operator: bool) -> Reply:
+async def _put(call: ManagementCall, is_operator: bool) -> Reply:
     call.require("pattern", "definition")
     wanted = QueuePolicy(
         call.path["name"],
@@ -58,18 +65,18 @@ async def _put(call: Call, is_operator: bool) -> Reply:
     return stored(is_new=is_new)
 
 
-async def _delete(call: Call, is_operator: bool) -> None:
+async def _delete(call: ManagementCall, is_operator: bool) -> None:
     name = call.path["name"]
     await call.api.exchanges.delete_policy(call.namespace, name, is_operator=is_operator)
 
 
-def _routes(path: str, *, is_operator: bool) -> tuple[Route, ...]:
+def _routes(path: str, *, is_operator: bool) -> tuple[ManagementRoute, ...]:
     named, bound = f"{path}/{{vhost}}/{{name}}", partial(partial, is_operator=is_operator)
     return (
         *list_routes(path, ops.Exchanges.policies, bound(_list)),
-        Route("GET", named, ops.Exchanges.policies, bound(_get)),
-        Route("PUT", named, ops.Exchanges.set_policy, bound(_put)),
-        Route("DELETE", named, ops.Exchanges.delete_policy, bound(_delete)),
+        ManagementRoute("GET", named, ops.Exchanges.policies, bound(_get)),
+        ManagementRoute("PUT", named, ops.Exchanges.set_policy, bound(_put)),
+        ManagementRoute("DELETE", named, ops.Exchanges.delete_policy, bound(_delete)),
     )
 
 

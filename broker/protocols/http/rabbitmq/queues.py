@@ -10,7 +10,15 @@ from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import REPLY_PREFIX, Queue
 from broker.protocols.http.rabbitmq.connections import connections_of, peer_of
 from broker.protocols.http.rabbitmq.listing import listed, name_filter, with_columns
-from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route, list_routes, stored
+from broker.protocols.http.rabbitmq.route import (
+    Json,
+    ManagementCall,
+    ManagementRoute,
+    Path,
+    Reply,
+    list_routes,
+    stored,
+)
 from broker.service.administration import operations as ops
 from broker.service.administration.definitions.values import namespace_of, virtual_host_of
 from broker.service.administration.queues.exchanges import json_value, routing_resource
@@ -34,13 +42,13 @@ def shown_queues(topology: Topology) -> list[Queue]:
     return [*filter(None, map(topology.active, names))]
 
 
-async def _declared(call: Call) -> list[tuple[str, Queue]]:
+async def _declared(call: ManagementCall) -> list[tuple[str, Queue]]:
     return await call.from_topologies(
         lambda namespace, topology: [(namespace, one) for one in shown_queues(topology)]
     )
 
 
-async def listed_queues(call: Call) -> list[ListedQueue]:
+async def listed_queues(call: ManagementCall) -> list[ListedQueue]:
     """Return the queues of the path's virtual host, or of all that the caller may list."""
     return await call.api.queue_view.all(await _declared(call))
 
@@ -64,7 +72,7 @@ def depth(ready: int, unacknowledged: int) -> Json:
     }
 
 
-def _described(call: Call, found: ListedQueue) -> Json:
+def _described(call: ManagementCall, found: ListedQueue) -> Json:
     queue, usage = found.queue, found.usage
     kind = queue.rules.queue_type
     described = {
@@ -118,7 +126,7 @@ def _consumer(found: ListedQueue, one: QueueConsumer, connection: ConnectionInfo
     }
 
 
-async def _consumers(call: Call, queues: list[ListedQueue]) -> list[Json]:
+async def _consumers(call: ManagementCall, queues: list[ListedQueue]) -> list[Json]:
     """A consumer's user and address are shown only to those who may list its connection."""
     attached = [(found, one) for found in queues if found.usage for one in found.usage.attached]
     connections: Mapping[str, ConnectionInfo] = (
@@ -127,11 +135,11 @@ async def _consumers(call: Call, queues: list[ListedQueue]) -> list[Json]:
     return [_consumer(found, one, connections.get(one.connection)) for found, one in attached]
 
 
-async def _list_consumers(call: Call) -> object:
+async def _list_consumers(call: ManagementCall) -> object:
     return listed(call, await _consumers(call, await listed_queues(call)))
 
 
-async def _list(call: Call) -> object:
+async def _list(call: ManagementCall) -> object:
     matches, queues = name_filter(call), await _declared(call)
     items: list[Json] = [{"name": one.name} for _, one in queues if not matches(one.name)]
     # KEDA selects queues by name, and would count one without figures as empty.
@@ -144,14 +152,14 @@ async def _list(call: Call) -> object:
     return listed(call, items)  # it only counts those that do not match
 
 
-async def _get(call: Call) -> Json:
+async def _get(call: ManagementCall) -> Json:
     queue = (await call.topology()).queue(call.path["queue"])
     found = await call.api.queue_view.one(call.namespace, queue)
     details = {"consumer_details": await _consumers(call, [found])}
     return with_columns(call, [_described(call, found) | details])[0]
 
 
-async def _put(call: Call) -> Reply:
+async def _put(call: ManagementCall) -> Reply:
     arguments = call.field("arguments", Json())
     if kind := call.field("type", ""):
         arguments = {"x-queue-type": kind} | arguments
@@ -166,7 +174,7 @@ async def _put(call: Call) -> Reply:
     return stored(is_new=is_new)
 
 
-async def _delete(call: Call) -> None:
+async def _delete(call: ManagementCall) -> None:
     await call.api.exchanges.delete_queue(
         call.namespace,
         call.path["queue"],
@@ -175,15 +183,15 @@ async def _delete(call: Call) -> None:
     )
 
 
-async def _purge(call: Call) -> None:
+async def _purge(call: ManagementCall) -> None:
     await call.api.exchanges.purge(call.namespace, call.path["queue"])
 
 
 ROUTES: Final = (
     *list_routes("queues", ops.QueueView.all, _list),
-    Route("GET", QUEUE, ops.QueueView.one, _get, on_queue),
-    Route("PUT", QUEUE, ops.Exchanges.declare_queue, _put, on_queue),
-    Route("DELETE", QUEUE, ops.Exchanges.delete_queue, _delete, on_queue),
-    Route("DELETE", f"{QUEUE}/contents", ops.Exchanges.purge, _purge, on_queue),
+    ManagementRoute("GET", QUEUE, ops.QueueView.one, _get, on_queue),
+    ManagementRoute("PUT", QUEUE, ops.Exchanges.declare_queue, _put, on_queue),
+    ManagementRoute("DELETE", QUEUE, ops.Exchanges.delete_queue, _delete, on_queue),
+    ManagementRoute("DELETE", f"{QUEUE}/contents", ops.Exchanges.purge, _purge, on_queue),
     *list_routes("consumers", ops.Exchanges.queues, _list_consumers),
 )

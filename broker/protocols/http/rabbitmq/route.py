@@ -51,7 +51,7 @@ def stored(*, is_new: bool) -> Reply:
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class ManagementCall:
     """An authorized request. Its parsers raise InvalidArgument."""
 
     context: HandlerContext
@@ -153,14 +153,14 @@ class Call:
         return found
 
 
-class Route(NamedTuple):
+class ManagementRoute(NamedTuple):
     """A call of the API. `path` follows /api/, and has a `{name}` for each variable part."""
 
     method: str
     path: str
     operation: ops.Declared
     """The operation that the caller needs on the `resource`."""
-    handler: Callable[[Call], Awaitable[object]]
+    handler: Callable[[ManagementCall], Awaitable[object]]
     resource: Callable[[Path, Principal], Resource] = in_namespace
     audits_body: bool = True
     """False if the body may have secrets or messages."""
@@ -169,10 +169,10 @@ class Route(NamedTuple):
 
 
 def list_routes(
-    path: str, operation: ops.Declared, handler: Callable[[Call], Awaitable[object]]
-) -> tuple[Route, Route]:
+    path: str, operation: ops.Declared, handler: Callable[[ManagementCall], Awaitable[object]]
+) -> tuple[ManagementRoute, ManagementRoute]:
     """Return the routes that list something in all virtual hosts, and in one."""
     return (
-        Route("GET", path, ops.ANY_ROLE, handler),
-        Route("GET", f"{path}/{{vhost}}", operation, handler),
+        ManagementRoute("GET", path, ops.ANY_ROLE, handler),
+        ManagementRoute("GET", f"{path}/{{vhost}}", operation, handler),
     )

@@ -15,7 +15,7 @@ from broker.protocols.handler import HandlerContext
 from broker.protocols.http.credentials import RABBITMQ, principal_of
 from broker.protocols.http.rabbitmq.bodies import read_object
 from broker.protocols.http.rabbitmq.listing import InvalidPage, PageOutOfRange
-from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route
+from broker.protocols.http.rabbitmq.route import Json, ManagementCall, ManagementRoute, Path, Reply
 from broker.protocols.http.rabbitmq.routes import ROUTES, UNSUPPORTED
 from broker.protocols.http.statuses import allow_header
 from broker.service.administration.definitions.values import namespace_of
@@ -102,7 +102,7 @@ async def _result(request: web.Request, context: HandlerContext, health: BrokerH
         principal, route.operation, route.resource(path, principal), audit=read_and_describe
     ) as api:
         return await route.handler(
-            Call(
+            ManagementCall(
                 context=context,
                 health=health,
                 api=api,
@@ -123,7 +123,7 @@ def _authorization(request: web.Request) -> str:
     return ""
 
 
-def _route_of(request: web.Request) -> tuple[Route, Path]:
+def _route_of(request: web.Request) -> tuple[ManagementRoute, Path]:
     """Return the route, and the parts of the path by name. A part may contain `%2F`."""
     given = request.rel_url.raw_path.removeprefix(RABBITMQ)
     if request.method == "GET":  # in a change, a final slash may mean an empty name

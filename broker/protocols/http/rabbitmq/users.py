@@ -6,7 +6,14 @@ from typing import Final
 from broker.access.rules import Resource
 from broker.api.requests import Principal
 from broker.protocols.http.rabbitmq.listing import listed
-from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route, stored
+from broker.protocols.http.rabbitmq.route import (
+    Json,
+    ManagementCall,
+    ManagementRoute,
+    Path,
+    Reply,
+    stored,
+)
 from broker.service.administration import operations as ops
 from broker.service.administration.definitions.values import (
     MANAGEMENT,
@@ -41,17 +48,17 @@ def on_user(path: Path, principal: Principal) -> Resource:
     return Resource(user_of(path, principal)[0])
 
 
-async def _roles(call: Call, tenant: str, name: str) -> tuple[str, ...]:
+async def _roles(call: ManagementCall, tenant: str, name: str) -> tuple[str, ...]:
     """The plain name is first, since a removal from the role is refused while only that has it."""
     role = tenant_role(tenant, name)
     return (role,) if await call.broker.access.is_name_taken(tenant, name) else (name, role)
 
 
-async def _administrators(call: Call, tenant: str) -> set[str]:
+async def _administrators(call: ManagementCall, tenant: str) -> set[str]:
     return {*await call.api.tenants.administrators(tenant)}
 
 
-async def _described(call: Call, user: UserRecord, administrators: set[str]) -> Json:
+async def _described(call: ManagementCall, user: UserRecord, administrators: set[str]) -> Json:
     tenant, name = user.tenant, user.name
     roles = await _roles(call, tenant, name)
     return {
@@ -61,13 +68,13 @@ async def _described(call: Call, user: UserRecord, administrators: set[str]) -> 
     }
 
 
-async def _whoami(call: Call) -> Json:
+async def _whoami(call: ManagementCall) -> Json:
     home = Resource(_home(call.principal))
     administers = await call.may(ops.Users.create, home)
     return {"name": call.principal.name, "tags": [ADMINISTRATOR if administers else MANAGEMENT]}
 
 
-async def _list(call: Call) -> object:
+async def _list(call: ManagementCall) -> object:
     found = []
     for tenant in await call.tenants():
         if await call.may(ops.Users.list, Resource(tenant)):
@@ -80,13 +87,13 @@ async def _list(call: Call) -> object:
     return listed(call, found)
 
 
-async def _get(call: Call) -> Json:
+async def _get(call: ManagementCall) -> Json:
     user = await call.api.users.get(*user_of(call.path, call.principal))
     return await _described(call, user, await _administrators(call, user.tenant))
 
 
 async def _set_monitoring(
-    call: Call, tenant: str, name: str, namespaces: tuple[str, ...], *, wanted: bool
+    call: ManagementCall, tenant: str, name: str, namespaces: tuple[str, ...], *, wanted: bool
 ) -> None:
     """Add or remove the empty patterns with which a user reads a namespace's queues."""
     roles = await _roles(call, tenant, name)
@@ -100,7 +107,7 @@ async def _set_monitoring(
                 await patterns.delete(namespace, empty.role)
 
 
-async def _set_administrator(call: Call, tenant: str, name: str, *, wanted: bool) -> None:
+async def _set_administrator(call: ManagementCall, tenant: str, name: str, *, wanted: bool) -> None:
     administrators = await _administrators(call, tenant)
     held = [role for role in await _roles(call, tenant, name) if role in administrators]
     if wanted and not held:
@@ -109,7 +116,7 @@ async def _set_administrator(call: Call, tenant: str, name: str, *, wanted: bool
         await call.api.permissions.revoke(role, tenant=tenant)
 
 
-async def _put(call: Call) -> Reply:
+async def _put(call: ManagementCall) -> Reply:
     call.require("tags")
     users, (tenant, name) = call.api.users, user_of(call.path, call.principal)
     tags = call.tags()
@@ -137,15 +144,15 @@ async def _put(call: Call) -> Reply:
     return stored(is_new=found is None)
 
 
-async def _delete(call: Call) -> None:
+async def _delete(call: ManagementCall) -> None:
     tenant, name = user_of(call.path, call.principal)
     await call.api.users.delete(tenant, name)
 
 
 ROUTES: Final = (
-    Route("GET", "whoami", ops.ANY_ROLE, _whoami),
-    Route("GET", "users", ops.ANY_ROLE, _list),
-    Route("GET", "users/{user}", ops.Users.get, _get, on_user),
-    Route("PUT", "users/{user}", ops.Users.create, _put, on_user, audits_body=False),
-    Route("DELETE", "users/{user}", ops.Users.delete, _delete, on_user),
+    ManagementRoute("GET", "whoami", ops.ANY_ROLE, _whoami),
+    ManagementRoute("GET", "users", ops.ANY_ROLE, _list),
+    ManagementRoute("GET", "users/{user}", ops.Users.get, _get, on_user),
+    ManagementRoute("PUT", "users/{user}", ops.Users.create, _put, on_user, audits_body=False),
+    ManagementRoute("DELETE", "users/{user}", ops.Users.delete, _delete, on_user),
 )

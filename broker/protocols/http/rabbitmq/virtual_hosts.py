@@ -8,10 +8,10 @@ from broker.features.queues.routing.policies import CLASSIC, Defaults
 from broker.protocols.http.rabbitmq.connections import close_all, connections_of
 from broker.protocols.http.rabbitmq.listing import listed
 from broker.protocols.http.rabbitmq.route import (
-    Call,
     Json,
+    ManagementCall,
+    ManagementRoute,
     Reply,
-    Route,
     list_routes,
     stored,
 )
@@ -24,7 +24,7 @@ NOT_STORED: Final = ("tracing", "protected_from_deletion")
 _UNSET: Final[tuple[object, ...]] = (None, "", False, "false")
 
 
-async def _described(call: Call, namespace: str, defaults: Defaults) -> Json:
+async def _described(call: ManagementCall, namespace: str, defaults: Defaults) -> Json:
     description, tags = await call.api.labels.get(namespace)
     kind = defaults.queue_type or CLASSIC
     metadata = {"description": description, "tags": tags, "default_queue_type": kind}
@@ -38,7 +38,7 @@ async def _described(call: Call, namespace: str, defaults: Defaults) -> Json:
     }
 
 
-async def _list(call: Call) -> object:
+async def _list(call: ManagementCall) -> object:
     found = []
     for one in await call.from_topologies(lambda name, its: [(name, its.policies.defaults)]):
         with suppress(ResourceNotFound):  # it was deleted meanwhile
@@ -46,11 +46,11 @@ async def _list(call: Call) -> object:
     return listed(call, found)
 
 
-async def _get(call: Call) -> Json:
+async def _get(call: ManagementCall) -> Json:
     return await _described(call, call.namespace, (await call.topology()).policies.defaults)
 
 
-async def _put(call: Call) -> Reply:
+async def _put(call: ManagementCall) -> Reply:
     if given := [name for name in NOT_STORED if call.body.get(name) not in _UNSET]:
         raise NotSupported(f"a virtual host has no {given[0]}; leave it out")
     kind = call.field("default_queue_type", "").replace("undefined", "")
@@ -58,7 +58,7 @@ async def _put(call: Call) -> Reply:
     return stored(is_new=await call.api.namespace_creation.declare(call.namespace, labels, kind))
 
 
-async def _delete(call: Call) -> None:
+async def _delete(call: ManagementCall) -> None:
     tenant, name = call.namespace.split("/")
     connections = await connections_of(call, needs_all=True)
     if connections:  # a refusal must come before the deletion
@@ -67,15 +67,15 @@ async def _delete(call: Call) -> None:
     await close_all(call, connections)
 
 
-async def _limits(call: Call) -> list[Json]:
+async def _limits(call: ManagementCall) -> list[Json]:
     await call.namespaces()
     return []
 
 
 ROUTES: Final = (
-    Route("GET", "vhosts", ops.ANY_ROLE, _list),
-    Route("GET", "vhosts/{vhost}", ops.QueueLists.topology, _get),
-    Route("PUT", "vhosts/{vhost}", ops.NamespaceCreation.declare, _put),
-    Route("DELETE", "vhosts/{vhost}", ops.NamespaceDeletion.delete, _delete),
+    ManagementRoute("GET", "vhosts", ops.ANY_ROLE, _list),
+    ManagementRoute("GET", "vhosts/{vhost}", ops.QueueLists.topology, _get),
+    ManagementRoute("PUT", "vhosts/{vhost}", ops.NamespaceCreation.declare, _put),
+    ManagementRoute("DELETE", "vhosts/{vhost}", ops.NamespaceDeletion.delete, _delete),
     *list_routes("vhost-limits", ops.QueueLists.topology, _limits),
 )

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from broker.schemas.confluent.conversion import Submitted
-from broker.schemas.confluent.errors import Code, Missing, Refused
+from broker.schemas.confluent.errors import Missing, Refused, RegistryCode
 from broker.schemas.confluent.subjects import LATEST, Subjects
 from broker.service.administration.limits import BODY_VALUES, REQUEST_ITEMS
 from broker.service.administration.operations import AdministrationApi
@@ -18,7 +18,7 @@ from serverlib.json_values import parse_json
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class RegistryCall:
     """An authorized request. Its parsers raise Refused or Missing for an invalid value."""
 
     api: AdministrationApi
@@ -43,20 +43,25 @@ class Call:
         if number := _number(text):
             return number
         raise Refused(
-            Code.INVALID_VERSION, f"invalid version {quoted(text)}; use 1 to {MAX_ID}, or latest"
+            RegistryCode.INVALID_VERSION,
+            f"invalid version {quoted(text)}; use 1 to {MAX_ID}, or latest",
         )
 
     @property
     def schema_id(self) -> int:
         """The schema id in the path."""
         if (number := _number(self.path["id"])) is None:
-            raise Missing(Code.SCHEMA_NOT_FOUND, f"no schema has the id {quoted(self.path['id'])}")
+            raise Missing(
+                RegistryCode.SCHEMA_NOT_FOUND, f"no schema has the id {quoted(self.path['id'])}"
+            )
         return number
 
     def flag(self, name: str) -> bool:
         """Return a boolean query parameter, which is false by default."""
         if (text := self.query.get(name, "").lower()) not in ("", "true", "false"):
-            raise Refused(Code.BAD_REQUEST, f"invalid {name} {quoted(text)}; use true or false")
+            raise Refused(
+                RegistryCode.BAD_REQUEST, f"invalid {name} {quoted(text)}; use true or false"
+            )
         return text == "true"
 
     def page[Item](self, items: Sequence[Item]) -> Sequence[Item]:
@@ -65,7 +70,9 @@ class Call:
         for name in ("offset", "limit"):
             text = self.query.get(name) or "-1"
             if not re.fullmatch(r"-?[0-9]{1,10}", text):
-                raise Refused(Code.BAD_REQUEST, f"invalid {name} {quoted(text)}; use an integer")
+                raise Refused(
+                    RegistryCode.BAD_REQUEST, f"invalid {name} {quoted(text)}; use an integer"
+                )
             found[name] = int(text)
         return items[max(found["offset"], 0) :][: found["limit"] if found["limit"] > 0 else None]
 
@@ -74,7 +81,7 @@ class Call:
         for name in ("metadata", "ruleSet", "schemaTagsToAdd", "schemaTagsToRemove"):
             value = self.body.get(name)
             if any(value.values()) if isinstance(value, dict) else value:
-                raise Refused(Code.INVALID_SCHEMA, f"{name} is not supported; leave it out")
+                raise Refused(RegistryCode.INVALID_SCHEMA, f"{name} is not supported; leave it out")
         references = tuple(
             Reference(
                 _field(one, "name", ""), _field(one, "subject", ""), _field(one, "version", 0)
@@ -87,7 +94,7 @@ class Call:
     def optional_number(self, name: str) -> int | None:
         """Return `id` or `version` of the body. Clients send 0 or -1 for none."""
         if (number := _field(self.body, name, 0)) > MAX_ID:
-            raise Refused(Code.INVALID_SCHEMA, f"{name} is too large; use at most {MAX_ID}")
+            raise Refused(RegistryCode.INVALID_SCHEMA, f"{name} is too large; use at most {MAX_ID}")
         return number if number > 0 else None
 
 
@@ -96,11 +103,11 @@ def parsed_body(content: bytes) -> dict[str, Any]:
     try:
         body = parse_json(content, BODY_VALUES)
     except InvalidArgument as error:
-        raise Refused(Code.BAD_REQUEST, str(error)) from None
+        raise Refused(RegistryCode.BAD_REQUEST, str(error)) from None
     if not isinstance(body, dict):
-        raise Refused(Code.BAD_REQUEST, "the body is not a JSON object")
+        raise Refused(RegistryCode.BAD_REQUEST, "the body is not a JSON object")
     if any(isinstance(one, list) and len(one) > REQUEST_ITEMS for one in body.values()):
-        raise Refused(Code.BAD_REQUEST, f"a list has more than {REQUEST_ITEMS:,} values")
+        raise Refused(RegistryCode.BAD_REQUEST, f"a list has more than {REQUEST_ITEMS:,} values")
     return body
 
 
@@ -110,10 +117,10 @@ def _number(text: str) -> int | None:
 
 def _field[Item](fields: object, name: str, default: Item) -> Item:
     if not isinstance(fields, Mapping):
-        raise Refused(Code.INVALID_SCHEMA, "a reference needs name, subject and version")
+        raise Refused(RegistryCode.INVALID_SCHEMA, "a reference needs name, subject and version")
     if (value := fields.get(name)) is None:
         return default
     if type(value) is not type(default):
         kind = {str: "a string", int: "an integer"}.get(type(default), "a list")
-        raise Refused(Code.INVALID_SCHEMA, f"invalid {name} {quoted(value)}; send {kind}")
+        raise Refused(RegistryCode.INVALID_SCHEMA, f"invalid {name} {quoted(value)}; send {kind}")
     return value

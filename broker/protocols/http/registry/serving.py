@@ -12,10 +12,10 @@ from broker.api.request_limits import shortened
 from broker.api.requests import NotPermitted, NotServing
 from broker.protocols.handler import HandlerContext
 from broker.protocols.http.credentials import REGISTRY, principal_of
-from broker.protocols.http.registry.call import Call, parsed_body
-from broker.protocols.http.registry.routes import ROUTES, Route, Text
+from broker.protocols.http.registry.call import RegistryCall, parsed_body
+from broker.protocols.http.registry.routes import ROUTES, RegistryRoute, Text
 from broker.protocols.http.statuses import allow_header
-from broker.schemas.confluent.errors import Code, Missing, Refused
+from broker.schemas.confluent.errors import Missing, Refused, RegistryCode
 from broker.schemas.confluent.names import checked_subject, resource_of
 from broker.service.administration import operations as ops
 from broker.service.administration.requests import AuditEntry
@@ -33,12 +33,12 @@ from magnetar.topic import check_name
 
 MEDIA_TYPE: Final = "application/vnd.schemaregistry.v1+json"
 _CODES: Final = (
-    (NotPermitted, Code.FORBIDDEN),
-    (Unauthorized, Code.UNAUTHORIZED),
-    (IncompatibleSchema, Code.INCOMPATIBLE_SCHEMA),
-    (InvalidTopicName | ResourceNotFound | TopicNotFound, Code.NOT_FOUND),
-    (InvalidArgument, Code.INVALID_SCHEMA),
-    (MagnetarError | NotServing, Code.STORE_ERROR),
+    (NotPermitted, RegistryCode.FORBIDDEN),
+    (Unauthorized, RegistryCode.UNAUTHORIZED),
+    (IncompatibleSchema, RegistryCode.INCOMPATIBLE_SCHEMA),
+    (InvalidTopicName | ResourceNotFound | TopicNotFound, RegistryCode.NOT_FOUND),
+    (InvalidArgument, RegistryCode.INVALID_SCHEMA),
+    (MagnetarError | NotServing, RegistryCode.STORE_ERROR),
 )
 
 _log = logging.getLogger(__name__)
@@ -85,10 +85,10 @@ async def _result(request: web.Request, context: HandlerContext) -> object:
         if operation.name != FIND_SCHEMA:  # any role may call those, and must not learn of tenants
             await api.policies.of_namespace(tenant, namespace)
         subjects = api.subjects.of(tenant, namespace)
-        return await route.handler(Call(api, subjects, subject, path, request.query, body))
+        return await route.handler(RegistryCall(api, subjects, subject, path, request.query, body))
 
 
-def _route_of(request: web.Request) -> tuple[Route, dict[str, str]]:
+def _route_of(request: web.Request) -> tuple[RegistryRoute, dict[str, str]]:
     """Return the route, and the parts of the path by name. A subject may contain `%2F`."""
     given = request.rel_url.raw_path.removeprefix(REGISTRY)
     if request.method != "DELETE":  # there, a final slash may mean an empty name
@@ -96,7 +96,7 @@ def _route_of(request: web.Request) -> tuple[Route, dict[str, str]]:
     try:
         parts = [unquote(one, errors="strict") for one in given.split("/")]
     except UnicodeDecodeError:
-        raise Refused(Code.BAD_REQUEST, "the path must be percent-encoded UTF-8") from None
+        raise Refused(RegistryCode.BAD_REQUEST, "the path must be percent-encoded UTF-8") from None
     allowed = []
     for route in ROUTES:
         pattern = f"{{tenant}}/{{namespace}}/{route.path}".removesuffix("/").split("/")
@@ -112,7 +112,8 @@ def _route_of(request: web.Request) -> tuple[Route, dict[str, str]]:
             text=f"{request.method} is not allowed on this path; use {', '.join(allowed)}",
         )
     raise Missing(
-        Code.NOT_FOUND, f"there is no such path; the registry is at {REGISTRY}TENANT/NAMESPACE"
+        RegistryCode.NOT_FOUND,
+        f"there is no such path; the registry is at {REGISTRY}TENANT/NAMESPACE",
     )
 
 
@@ -120,13 +121,13 @@ async def _content(request: web.Request) -> bytes:
     # A page of another site can make a browser send a form or text with the user's credentials.
     if not request.content_type.endswith(("/json", "+json", "/octet-stream")):
         raise Refused(
-            Code.UNSUPPORTED_MEDIA_TYPE,
+            RegistryCode.UNSUPPORTED_MEDIA_TYPE,
             f"unsupported content type {request.content_type}; send {MEDIA_TYPE}",
         )
     try:
         return await request.read()
     except (web.RequestPayloadError, ConnectionResetError) as error:
-        raise Refused(Code.BAD_REQUEST, f"the body cannot be read: {error}") from None
+        raise Refused(RegistryCode.BAD_REQUEST, f"the body cannot be read: {error}") from None
 
 
 def _refusal(error: Exception) -> tuple[int, str]:
@@ -135,7 +136,7 @@ def _refusal(error: Exception) -> tuple[int, str]:
     if isinstance(error, web.HTTPException):
         return error.status, error.text or error.reason
     if isinstance(error, TimeoutError):
-        return int(Code.TIMEOUT), "the call took too long; whether it was done is unknown"
+        return int(RegistryCode.TIMEOUT), "the call took too long; whether it was done is unknown"
     for kind, code in _CODES:
         if isinstance(error, kind):
             return int(code), str(error)

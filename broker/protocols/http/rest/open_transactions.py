@@ -17,7 +17,7 @@ class TransactionQuery(ScopedQuery):
     transaction: str = ""
 
 
-@ROUTES.add("GET", "/admin/v2/transactions", ops.Transactions.list, query=TransactionQuery)
+@ROUTES.add("GET", "/admin/v2/transactions", ops.RoutedTransactions.list, query=TransactionQuery)
 async def _list(call: Call) -> TransactionList:
     """List the open transactions and undecided half messages."""
     query = call.query
@@ -28,7 +28,7 @@ async def _list(call: Call) -> TransactionList:
 @ROUTES.add(
     "POST",
     "/admin/v2/transactions/{tenant}/{namespace}/{transactionId}/abort",
-    ops.Transactions.abort,
+    ops.RoutedTransactions.abort,
 )
 async def _abort(call: Call) -> None:
     """Abort an open transaction, or roll back a half message."""

@@ -32,7 +32,7 @@ class Window(Model):
     page: str = ""
 
 
-@ROUTES.add("GET", SCHEDULE, ops.Schedule.list, query=Window)
+@ROUTES.add("GET", SCHEDULE, ops.RoutedSchedule.list, query=Window)
 async def _list(call: Call) -> Schedule:
     """List the delayed messages that are not due yet."""
     found = await call.administration.schedule.list(
@@ -57,7 +57,7 @@ def _shown(one: ScheduledMessage) -> Scheduled:
     )
 
 
-@ROUTES.add("DELETE", f"{SCHEDULE}/{{scheduled}}", ops.Schedule.cancel)
+@ROUTES.add("DELETE", f"{SCHEDULE}/{{scheduled}}", ops.RoutedSchedule.cancel)
 async def _cancel(call: Call) -> Outcome:
     """Cancel a delayed message."""
     done = await call.administration.schedule.cancel(
@@ -66,7 +66,7 @@ async def _cancel(call: Call) -> Outcome:
     return Outcome(outcome=done.value)
 
 
-@ROUTES.add("POST", f"{SCHEDULE}/{{scheduled}}", ops.Schedule.move, body=Due)
+@ROUTES.add("POST", f"{SCHEDULE}/{{scheduled}}", ops.RoutedSchedule.move, body=Due)
 async def _move(call: Call) -> Outcome:
     """Change the delivery time of a delayed message."""
     done = await call.administration.schedule.move(
@@ -75,7 +75,7 @@ async def _move(call: Call) -> Outcome:
     return Outcome(outcome=done.value)
 
 
-@ROUTES.add("GET", NAMED, ops.Schedule.find, query=Name)
+@ROUTES.add("GET", NAMED, ops.RoutedSchedule.find, query=Name)
 async def _find(call: Call) -> Scheduled:
     """Find the waiting message that has a name."""
     key = call.query.schedule_key
@@ -84,14 +84,14 @@ async def _find(call: Call) -> Scheduled:
     return _shown(found)
 
 
-@ROUTES.add("DELETE", NAMED, ops.Schedule.cancel_named, query=Name)
+@ROUTES.add("DELETE", NAMED, ops.RoutedSchedule.cancel_named, query=Name)
 async def _cancel_named(call: Call) -> Outcome:
     """Cancel the delayed message that has a name."""
     done = await call.administration.schedule.cancel_named(call.topic, call.query.schedule_key)
     return Outcome(outcome=done.value)
 
 
-@ROUTES.add("POST", NAMED, ops.Schedule.move_named, query=Name, body=Due)
+@ROUTES.add("POST", NAMED, ops.RoutedSchedule.move_named, query=Name, body=Due)
 async def _move_named(call: Call) -> Outcome:
     """Change the delivery time of the delayed message that has a name."""
     done = await call.administration.schedule.move_named(

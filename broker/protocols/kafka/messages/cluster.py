@@ -143,21 +143,21 @@ class DescribeClusterResponse:
 
 
 @dataclass(slots=True)
-class NamedTopic:
+class TopicToDescribe:
     name: str = ""
 
 
 @dataclass(slots=True)
-class Cursor:
+class PartitionCursor:
     name: str = ""
     index: Int32 = 0
 
 
 @dataclass(slots=True)
 class DescribeTopicPartitionsRequest:
-    topics: Sequence[NamedTopic] = ()
+    topics: Sequence[TopicToDescribe] = ()
     max_partitions: Int32 = 2_000
-    cursor: Cursor | None = None
+    cursor: PartitionCursor | None = None
 
 
 @dataclass(slots=True)
@@ -187,7 +187,7 @@ class DescribedTopic:
 class DescribeTopicPartitionsResponse:
     throttle_ms: Int32 = 0
     topics: Sequence[DescribedTopic] = ()
-    next_cursor: Cursor | None = None
+    next_cursor: PartitionCursor | None = None
 
 
 @dataclass(slots=True)

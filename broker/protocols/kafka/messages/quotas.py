@@ -32,7 +32,7 @@ class QuotaValue:
 
 
 @dataclass(slots=True)
-class Quota:
+class ClientQuota:
     entity: Sequence[Entity] = ()
     values: Sequence[QuotaValue] = ()
 
@@ -42,7 +42,7 @@ class DescribeClientQuotasResponse:
     throttle_ms: Int32 = 0
     error: Int16 = 0
     message: str | None = None
-    quotas: Sequence[Quota] | None = ()
+    quotas: Sequence[ClientQuota] | None = ()
 
 
 @dataclass(slots=True)

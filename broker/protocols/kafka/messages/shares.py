@@ -109,7 +109,7 @@ class ShareFetchRequest:
 
 
 @dataclass(slots=True)
-class Leader:
+class CurrentLeader:
     """A partition's new leader. With -1, the client refreshes its metadata to find it."""
 
     node_id: Int32 = -1
@@ -138,7 +138,7 @@ class AcquiredPartition:
     message: str | None = None
     acknowledge_error: Int16 = 0
     acknowledge_message: str | None = None
-    leader: Leader = field(default_factory=Leader)
+    leader: CurrentLeader = field(default_factory=CurrentLeader)
     records: Records = b""
     acquired: Sequence[AcquiredRecords] = ()
 
@@ -173,7 +173,7 @@ class AcknowledgedPartition:
     index: Int32 = 0
     error: Int16 = 0
     message: str | None = None
-    leader: Leader = field(default_factory=Leader)
+    leader: CurrentLeader = field(default_factory=CurrentLeader)
 
 
 @dataclass(slots=True)
@@ -284,14 +284,14 @@ class AlterOffsetsResponse:
 
 
 @dataclass(slots=True)
-class NamedTopic:
+class TopicOfShareOffsets:
     name: str = ""
 
 
 @dataclass(slots=True)
 class DeleteOffsetsRequest:
     group: str = ""
-    topics: Sequence[NamedTopic] = ()
+    topics: Sequence[TopicOfShareOffsets] = ()
 
 
 @dataclass(slots=True)

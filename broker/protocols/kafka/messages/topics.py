@@ -62,14 +62,14 @@ class CreateTopicsResponse:
 
 
 @dataclass(slots=True)
-class NamedTopic:
+class TopicToDelete:
     name: str | None = None
     topic_id: Uuid = NO_UUID
 
 
 @dataclass(slots=True)
 class DeleteTopicsRequest:
-    topics: Annotated[Sequence[NamedTopic], Versions(6)] = ()
+    topics: Annotated[Sequence[TopicToDelete], Versions(6)] = ()
     names: Annotated[Sequence[str], Versions(0, 5)] = ()
     timeout_ms: Int32 = 0
 

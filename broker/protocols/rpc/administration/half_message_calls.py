@@ -1,6 +1,6 @@
 """The server and client sides of the gRPC calls for half messages."""
 
-from broker.api.half_messages import Decide, Decision, HalfMessage, OverduePage
+from broker.api.half_messages import Decide, HalfMessage, HalfMessageDecision, OverduePage
 from broker.protocols.rpc.administration.serves import serves
 from broker.service.administration import operations as ops
 from broker.service.administration.operations import AdministrationApi
@@ -23,12 +23,14 @@ class HalfMessageCalls:
     async def DecideScheduled(
         self, request: pb.DecideScheduledRequest, reply: pb.ScheduleOutcomeReply
     ) -> None:
-        if request.decision not in [*Decision]:
+        if request.decision not in [*HalfMessageDecision]:
             raise InvalidArgument(
-                f"unknown decision {quoted(request.decision)}; use {', '.join(Decision)}"
+                f"unknown decision {quoted(request.decision)}; use {', '.join(HalfMessageDecision)}"
             )
         scheduled_id = ScheduledId.parse(request.scheduled_id)
-        decide = Decide(scheduled_id, Decision(request.decision), dict(request.properties))
+        decide = Decide(
+            scheduled_id, HalfMessageDecision(request.decision), dict(request.properties)
+        )
         reply.outcome = _OUTCOMES[await self._here.decide(request.topic, decide)]
 
     @serves(ops.BETWEEN_BROKERS)

@@ -344,7 +344,7 @@ class TopicCalls:
 
     # --- the schedule
 
-    @serves(ops.Schedule.list)
+    @serves(ops.RoutedSchedule.list)
     async def ListScheduled(
         self, request: pb.ListScheduledRequest, reply: pb.ListScheduledReply
     ) -> None:
@@ -359,11 +359,11 @@ class TopicCalls:
             ),
         )
 
-    @serves(ops.Schedule.count)
+    @serves(ops.RoutedSchedule.count)
     async def CountScheduled(self, request: pb.TopicRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).schedule.count(request.topic)
 
-    @serves(ops.Schedule.cancel)
+    @serves(ops.RoutedSchedule.cancel)
     async def CancelScheduled(
         self, request: pb.CancelScheduledRequest, reply: pb.ScheduleOutcomeReply
     ) -> None:
@@ -373,7 +373,7 @@ class TopicCalls:
             )
         )
 
-    @serves(ops.Schedule.move)
+    @serves(ops.RoutedSchedule.move)
     async def MoveScheduled(
         self, request: pb.MoveScheduledRequest, reply: pb.ScheduleOutcomeReply
     ) -> None:
@@ -383,14 +383,14 @@ class TopicCalls:
             )
         )
 
-    @serves(ops.Schedule.find)
+    @serves(ops.RoutedSchedule.find)
     async def FindScheduled(
         self, request: pb.ScheduleKeyRequest, reply: pb.ListScheduledReply
     ) -> None:
         if found := await self._api.schedule.find(request.topic, request.schedule_key):
             fill(reply.messages.add(), found)
 
-    @serves(ops.Schedule.cancel_named)
+    @serves(ops.RoutedSchedule.cancel_named)
     async def CancelNamed(
         self, request: pb.ScheduleKeyRequest, reply: pb.ScheduleOutcomeReply
     ) -> None:
@@ -398,7 +398,7 @@ class TopicCalls:
             await self._api.schedule.cancel_named(request.topic, request.schedule_key)
         )
 
-    @serves(ops.Schedule.move_named)
+    @serves(ops.RoutedSchedule.move_named)
     async def MoveNamed(self, request: pb.MoveNamedRequest, reply: pb.ScheduleOutcomeReply) -> None:
         reply.outcome = _outcome(
             await self._api.schedule.move_named(

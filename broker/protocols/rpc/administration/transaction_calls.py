@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from broker.api.transactions import ProducerEpoch, Status, TransactionInfo
-from broker.features.transactions.api import Action, Step, StepResult, Use
+from broker.features.transactions.api import Action, StepResult, TransactionStep, Use
 from broker.protocols.rpc.administration.peers import Peers
 from broker.protocols.rpc.administration.serves import serves
 from broker.service.administration import operations as ops
@@ -22,7 +22,7 @@ class TransactionCalls:
         self._router = administration.steps.transaction_router
         self._transactions = administration.transactions
 
-    @serves(ops.Transactions.list)
+    @serves(ops.RoutedTransactions.list)
     async def ListTransactions(
         self, request: pb.ListTransactionsRequest, reply: pb.TransactionsReply
     ) -> None:
@@ -30,7 +30,7 @@ class TransactionCalls:
         page = page_of(request.page)
         fill(reply, await self._transactions.list(wanted, page, only_here=request.forwarded))
 
-    @serves(ops.Transactions.abort)
+    @serves(ops.RoutedTransactions.abort)
     async def AbortTransaction(self, request: pb.AbortTransactionRequest, _: pb.DoneReply) -> None:
         await self._transactions.abort(request.namespace, request.transaction)
 
@@ -50,7 +50,9 @@ class TransactionCalls:
             transactional_id=one.transactional_id,
             producer=ProducerEpoch(one.producer_id, one.producer_epoch),
         )
-        step = Step(Action(request.action), info, [*request.participants], _uses(request.uses))
+        step = TransactionStep(
+            Action(request.action), info, [*request.participants], _uses(request.uses)
+        )
         results = await self._router.receive(step, request.topics)
         for result in (results[topic] for topic in request.topics):
             if isinstance(result, MagnetarError):
@@ -60,7 +62,7 @@ class TransactionCalls:
 
 
 async def send_step(
-    peers: Peers, broker: BrokerRegistration, step: Step, topics: Sequence[str]
+    peers: Peers, broker: BrokerRegistration, step: TransactionStep, topics: Sequence[str]
 ) -> dict[str, StepResult | MagnetarError]:
     fields = step.transaction._asdict()
     fields["producer_id"], fields["producer_epoch"] = fields.pop("producer")

@@ -12,9 +12,9 @@ from broker.access.context import require_principal
 from broker.access.rules import Resource
 from broker.service.administration.definitions.plan import (
     AT_ONCE,
+    ImportPlan,
+    ImportStep,
     Phase,
-    Plan,
-    Step,
     about,
     reworded,
     run_steps,
@@ -41,7 +41,7 @@ async def off_loop[Result](convert: Callable[[], Result]) -> Result:
     return await asyncio.get_running_loop().run_in_executor(_THREAD, convert)
 
 
-class Outcome(NamedTuple):
+class ImportProgress(NamedTuple):
     """What an import covers, and how many of its changes were left for the next call."""
 
     definitions: Definitions
@@ -105,10 +105,10 @@ class DefinitionsImporter:
         is_strict: bool = False,
         is_continued: bool = False,
         max_s: float = math.inf,
-    ) -> Outcome:
+    ) -> ImportProgress:
         """Import a JSON document. After `max_s`, it leaves the changes to the next call.
 
-        See `read_definitions` for `vhosts` and `into`, and `Plan` for `is_strict`. A call that
+        `read_definitions` explains `vhosts` and `into`, and `ImportPlan` `is_strict`. A call that
         `is_continued` does not check all items first. An error says whether anything was changed.
         """
         end_s = self._clock.monotonic_s() + max_s
@@ -120,7 +120,7 @@ class DefinitionsImporter:
                     parse_json(document, MAX_VALUES), tenant, vhosts or {}, into, max_items
                 )
             )
-            await (plan := Plan(self._services, definitions, is_strict=is_strict)).make()
+            await (plan := ImportPlan(self._services, definitions, is_strict=is_strict)).make()
             if not is_continued:
                 await plan.check()
                 await plan.describe()
@@ -129,12 +129,12 @@ class DefinitionsImporter:
             raise reworded(error, f"{error}; {state}") from error
         if is_continued:  # a long planning must not leave it without time for changes
             end_s = self._clock.monotonic_s() + max_s
-        return Outcome(definitions, 0 if dry_run else await self._apply(plan, end_s))
+        return ImportProgress(definitions, 0 if dry_run else await self._apply(plan, end_s))
 
-    async def _apply(self, plan: Plan, end_s: float) -> int:
+    async def _apply(self, plan: ImportPlan, end_s: float) -> int:
         total, started = sum(map(len, plan.steps.values())), 0
 
-        def in_time(phase: Phase) -> Iterator[Step]:
+        def in_time(phase: Phase) -> Iterator[ImportStep]:
             nonlocal started
             for step in plan.steps[phase]:
                 if started and self._clock.monotonic_s() >= end_s:
@@ -150,9 +150,9 @@ class DefinitionsImporter:
         return total - started
 
 
-def _with_audit(step: Step) -> Step:
+def _with_audit(step: ImportStep) -> ImportStep:
     async def call() -> None:
         with audited(require_principal(), f"import of {step.what}"):
             await step.call()
 
-    return Step(step.what, call)
+    return ImportStep(step.what, call)

@@ -66,7 +66,7 @@ class Phase(IntEnum):
     PERMISSIONS = auto()
 
 
-class Step(NamedTuple):
+class ImportStep(NamedTuple):
     """One change, or one check, with the name of its item."""
 
     what: str
@@ -89,7 +89,7 @@ def about(what: str) -> Iterator[None]:
         raise reworded(error, f"{what}: {error}") from error
 
 
-async def run_steps(steps: Iterable[Step], at_once: int = AT_ONCE) -> None:
+async def run_steps(steps: Iterable[ImportStep], at_once: int = AT_ONCE) -> None:
     """Run several steps at a time. After an error, start no more and raise it."""
     remaining, has_failed = iter(steps), False
 
@@ -107,7 +107,7 @@ async def run_steps(steps: Iterable[Step], at_once: int = AT_ONCE) -> None:
     await all_done(work() for _ in range(at_once))
 
 
-class Plan:
+class ImportPlan:
     """The changes of one import. Items that exist need none.
 
     What only an administrator may set is left out for other callers, or refused if `is_strict`.
@@ -124,11 +124,11 @@ class Plan:
         self._caller = require_principal()
         self._limits: dict[str, TenantLimits] = {}
         self._new_topics: Counter[str] = Counter()
-        self._checks: list[Step] = []
-        self._descriptions: list[Step] = []
+        self._checks: list[ImportStep] = []
+        self._descriptions: list[ImportStep] = []
         self._effects = Effects(services)
         self._final_policies: dict[str, Policies] = {}
-        self.steps: dict[Phase, list[Step]] = {one: [] for one in Phase}
+        self.steps: dict[Phase, list[ImportStep]] = {one: [] for one in Phase}
 
     async def make(self) -> None:
         """Fill `steps` without changing the cluster. Raises the first refusal."""
@@ -149,10 +149,10 @@ class Plan:
 
     def _gains(self, tenant: str, role: str, rights: str) -> None:
         describe = partial(self._effects.of_role, tenant, role, rights)
-        self._descriptions.append(Step(f"role {quoted(role)}", describe))
+        self._descriptions.append(ImportStep(f"role {quoted(role)}", describe))
 
     def _add(self, phase: Phase, what: str, call: Callable[[], Awaitable[object]]) -> None:
-        self.steps[phase].append(Step(what, call))
+        self.steps[phase].append(ImportStep(what, call))
 
     async def _may(self, operation: str, resource: Resource, what: str) -> bool:
         if self._is_strict or await self._access.allows(self._caller, operation, resource):
@@ -220,7 +220,7 @@ class Plan:
             await self._policies(name, wanted, found)
         if (final := self._final_policies[name]) is not found.policies:
             describe = partial(self._effects.of_queues, name, [*found.queues.values()], final)
-            self._descriptions.append(Step(f"policies of {name}", describe))
+            self._descriptions.append(ImportStep(f"policies of {name}", describe))
         await self._exchanges(name, wanted, found)
         is_restricted = exists and not policies.auto_create_topics
         new_topics = await self._queues(name, wanted, found, {*topics}, is_restricted=is_restricted)
@@ -289,7 +289,7 @@ class Plan:
                 await self._requests.check_policy(self._caller, name, item)
             item.check()
 
-        self._checks.append(Step(what, check))
+        self._checks.append(ImportStep(what, check))
         self._final_policies[name] = self._final_policies[name].changed(item)
         self._add(phase, what, partial(self._requests.set_policy, self._caller, name, item))
 
@@ -303,7 +303,7 @@ class Plan:
                     found.exchanges[one.name].check_same(exchange)
                     continue
             what, given = f"{what} in {name}", (self._caller, name, exchange)
-            self._checks.append(Step(what, partial(requests.check_exchange, *given)))
+            self._checks.append(ImportStep(what, partial(requests.check_exchange, *given)))
             self._add(Phase.EXCHANGES, what, partial(requests.declare_exchange, *given))
 
     async def _queues(
@@ -328,11 +328,11 @@ class Plan:
             new += not has_topic
             if has_topic:
                 describe = partial(self._effects.of_topic, name, queue, self._final_policies[name])
-                self._descriptions.append(Step(what, describe))
+                self._descriptions.append(ImportStep(what, describe))
             if has_topic or is_restricted:  # this check reads metadata, which is slow
-                self._checks.append(Step(what, partial(create, name, one, dry_run=True)))
+                self._checks.append(ImportStep(what, partial(create, name, one, dry_run=True)))
             else:
-                self._checks.append(Step(what, partial(requests.check_declaration, *given)))
+                self._checks.append(ImportStep(what, partial(requests.check_declaration, *given)))
             self._add(Phase.QUEUES, what, partial(requests.declare_queue, *given))
         return new
 
@@ -358,7 +358,7 @@ class Plan:
             if binding not in seen:
                 seen.add(binding)
                 what, given = f"{what} in {name}", (self._caller, name, binding)
-                self._checks.append(Step(what, partial(requests.check_binding, *given)))
+                self._checks.append(ImportStep(what, partial(requests.check_binding, *given)))
                 self._add(Phase.BINDINGS, what, partial(requests.bind, *given))
 
     async def _labels(self, name: str, *, exists: bool) -> None:
@@ -445,7 +445,7 @@ class Plan:
                         " that name"
                     )
                 if name in names:
-                    self._checks.append(Step(what, partial(self._compare, what, one)))
+                    self._checks.append(ImportStep(what, partial(self._compare, what, one)))
                 else:
                     given = tenant, name, one.password, one.groups, one.password_hash
                     create = partial(services.users.create, *given, tags=one.tags)

@@ -67,10 +67,10 @@ def read_definitions(
         raise InvalidArgument(
             "the file has no definitions; create it with `rabbitmqctl export_definitions`"
         )
-    return _Reader(Entry("the file", document), vhosts, into, max_items).read(tenant)
+    return _DefinitionsReader(Entry("the file", document), vhosts, into, max_items).read(tenant)
 
 
-class _Reader:
+class _DefinitionsReader:
     def __init__(self, file: Entry, vhosts: Mapping[str, str], into: str, max_items: int) -> None:
         self._file = file
         self._found = Definitions(OWN_DEFAULTS in file.fields)

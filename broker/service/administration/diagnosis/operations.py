@@ -36,7 +36,14 @@ from broker.service.doctor import (
     topic_rules,
     transaction_rules,
 )
-from broker.service.doctor.findings import LAGGING_S, NOTE, Code, counted, short_name, worst_first
+from broker.service.doctor.findings import (
+    LAGGING_S,
+    NOTE,
+    FindingCode,
+    counted,
+    short_name,
+    worst_first,
+)
 from broker.service.doctor.server_rules import Servers, not_checked
 from broker.service.monitoring.usage import base_name
 from broker.topic.replication.replicator import is_connecting
@@ -271,7 +278,9 @@ class Diagnosis:
             reason = str(error) or f"no response within {TOPIC_TIMEOUT_S:g} s"
             return [topic_rules.unavailable(TopicName.parse(topic).full, reason)]
         found = [*self._of_topics([stats])]
-        if any(one.code == Code.SPACE_KEPT for one in found):  # the ledgers would say the same
+        if any(
+            one.code == FindingCode.SPACE_KEPT for one in found
+        ):  # the ledgers would say the same
             return found
         try:
             async with asyncio.timeout(TOPIC_TIMEOUT_S):

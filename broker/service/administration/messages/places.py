@@ -11,7 +11,7 @@ from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 
 
-class Place(NamedTuple):
+class StartPlace(NamedTuple):
     """A start or seek position in a topic.
 
     Only one field applies. `position` is used if it is set. Otherwise `time_ms` is used if it is
@@ -23,18 +23,18 @@ class Place(NamedTuple):
     time_ms: int
 
 
-def place_of(where: Where, topic: TopicName) -> Place:
-    """Convert a message id, a time or an initial position to a `Place`.
+def place_of(where: Where, topic: TopicName) -> StartPlace:
+    """Convert a message id, a time or an initial position to a `StartPlace`.
 
     Raises InvalidArgument for a message id from a different partition than `topic`.
     """
     if isinstance(where, MessageId):
-        return Place(position_of(where, topic), InitialPosition.LATEST, 0)
+        return StartPlace(position_of(where, topic), InitialPosition.LATEST, 0)
     if isinstance(where, enums.InitialPosition):
         earliest = where is enums.InitialPosition.Earliest
         initial = InitialPosition.EARLIEST if earliest else InitialPosition.LATEST
-        return Place(None, initial, 0)
-    return Place(None, InitialPosition.LATEST, where)
+        return StartPlace(None, initial, 0)
+    return StartPlace(None, InitialPosition.LATEST, where)
 
 
 def position_of(message_id: MessageId, topic: TopicName) -> MessagePosition:

@@ -44,7 +44,7 @@ RETRY_S: Final = 0.5
 _log = logging.getLogger(__name__)
 
 
-class Plan(NamedTuple):
+class PreparedOperation(NamedTuple):
     """The result of the prepare step of an operation on all partitions of a topic.
 
     `partitions` holds each partition's response. If `record` is set, it is the subscription record
@@ -57,7 +57,7 @@ class Plan(NamedTuple):
     reason: str = ""
 
 
-Planner = Callable[[PartitionedTopicRecord, Proposal], Awaitable[Plan | None]]
+Planner = Callable[[PartitionedTopicRecord, Proposal], Awaitable[PreparedOperation | None]]
 """A function that checks the partitions and returns a plan, or None if there is nothing to do."""
 Finisher = Callable[[PartitionedTopicRecord, Operation], Awaitable[None]]
 """A function that does the apply step of a committed operation. It must be safe to repeat."""
@@ -164,7 +164,7 @@ class PartitionedOperations:
         await self._operations.replace(operation, decided)
         return await self._finish(decided)
 
-    async def _plan(self, topic: PartitionedTopicRecord, proposal: Proposal) -> Plan:
+    async def _plan(self, topic: PartitionedTopicRecord, proposal: Proposal) -> PreparedOperation:
         partitions = await self.prepare(topic, proposal)
         if proposal.subscription and not any(one.targets for one in partitions):
             name, _, member = proposal.subscription.partition(SEPARATOR)
@@ -172,8 +172,10 @@ class PartitionedOperations:
             raise SubscriptionNotFound(f"{topic.name} has no subscription {name!r}{of}")
         if proposal.kind in UNSUBSCRIBING:
             # Every partition deletes all members, and a list for each may not fit into the record.
-            return Plan([Prepared({member: 0 for one in partitions for member in one.targets})])
-        return Plan(partitions)
+            return PreparedOperation(
+                [Prepared({member: 0 for one in partitions for member in one.targets})]
+            )
+        return PreparedOperation(partitions)
 
     async def _finish(self, operation: Operation) -> int:
         try:

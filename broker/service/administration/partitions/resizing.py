@@ -20,11 +20,11 @@ from broker.cluster.balance.resize_decision import Resize, Size
 from broker.service.administration.partitions.operation_values import Prepared, Proposal, Removal
 from broker.service.administration.partitions.partitioned_operations import (
     PartitionedOperations,
-    Plan,
+    PreparedOperation,
     apply_at,
 )
 from broker.service.administration.routing import Owner, Routing
-from broker.service.administration.subscriptions.subscribing import Subscribing
+from broker.service.administration.subscriptions.subscribing import PartitionSubscribing
 from broker.service.broker import Broker
 from magnetar.errors import (
     ConnectionFailed,
@@ -57,7 +57,7 @@ class Resizing:
         store: MetadataStore,
         routing: Routing,
         operations: PartitionedOperations,
-        subscribing: Subscribing,
+        subscribing: PartitionSubscribing,
     ) -> None:
         self._broker = broker
         self._catalog = broker.catalog
@@ -87,7 +87,7 @@ class Resizing:
                 " one partition; remove the policy first"
             )
 
-        async def plan(record: PartitionedTopicRecord, _: Proposal) -> Plan | None:
+        async def plan(record: PartitionedTopicRecord, _: Proposal) -> PreparedOperation | None:
             record = await self._current(record)
             layout = record.current_layout
             if only_grow:
@@ -103,7 +103,7 @@ class Resizing:
     async def resize_automatically(self, resize: Resize) -> None:
         """Make the leader's resize. Raises ResourceInUse if it is outdated or would do harm."""
 
-        async def plan(record: PartitionedTopicRecord, _: Proposal) -> Plan:
+        async def plan(record: PartitionedTopicRecord, _: Proposal) -> PreparedOperation:
             record = await self._current(record)
             layout = record.current_layout
             if Size(layout.partitions, layout.epoch) != resize.size:
@@ -143,7 +143,7 @@ class Resizing:
         def is_done(record: PartitionedTopicRecord) -> bool:
             return record.current_layout.covers(peer) and record.partitions >= readable_partitions
 
-        async def plan(record: PartitionedTopicRecord, _: Proposal) -> Plan | None:
+        async def plan(record: PartitionedTopicRecord, _: Proposal) -> PreparedOperation | None:
             record = await self._current(record)
             if is_done(record):
                 return None
@@ -191,14 +191,14 @@ class Resizing:
         first_removed: int | None,
         *,
         is_automatic: bool = False,
-    ) -> Plan:
+    ) -> PreparedOperation:
         readable = max(record.partitions, layout.partitions, min_partitions)
         proposal = Proposal(
             kind=OperationKind.RESIZE, amount=first_removed, is_automatic=is_automatic
         )
         await self._check(record, readable, proposal)
         await self._subscribing.before_growth(record)
-        return Plan([Prepared()] * readable, layout=layout)
+        return PreparedOperation([Prepared()] * readable, layout=layout)
 
     async def _check(
         self, record: PartitionedTopicRecord, readable: int, proposal: Proposal
@@ -261,9 +261,9 @@ class Resizing:
     async def remove_drained(self, topic: str) -> None:
         """Delete the topic's last partitions, as far as they have drained."""
 
-        async def plan(record: PartitionedTopicRecord, _: Proposal) -> Plan:
+        async def plan(record: PartitionedTopicRecord, _: Proposal) -> PreparedOperation:
             record = await self._current(record)
-            return Plan([Prepared()] * record.partitions, layout=record.current_layout)
+            return PreparedOperation([Prepared()] * record.partitions, layout=record.current_layout)
 
         record = await self._operations.topic(topic)
         if record is None or record.current_layout.partitions == record.partitions:

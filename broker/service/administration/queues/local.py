@@ -14,7 +14,7 @@ from broker.features.queues.routing.values import MQTT_SESSIONS, REPLY_PREFIX, S
 from broker.service.administration.queues.topologies import Topologies
 from broker.service.broker import Broker
 from broker.service.doctor import queue_rules
-from broker.service.doctor.findings import Code, worst_first
+from broker.service.doctor.findings import FindingCode, worst_first
 from broker.service.doctor.queue_rules import QueueSymptoms
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
@@ -105,7 +105,7 @@ class LocalQueues:
                 continue
             symptoms = self._symptoms(queue)
             for one in queue_rules.of_queue(symptoms):
-                if one.code == Code.DEAD_LETTERS_LOST and not symptoms.lost_dead_letters:
+                if one.code == FindingCode.DEAD_LETTERS_LOST and not symptoms.lost_dead_letters:
                     # One policy can give a missing exchange to all queues.
                     if (key := (queue.namespace, queue.rules.dead_letter_exchange)) in missing:
                         continue

@@ -16,7 +16,7 @@ from magnetar.topic import TopicName
 FIRST = SchedulePage(())
 
 
-class Schedule:
+class RoutedSchedule:
     """Implements `ScheduleOperations` for any topic.
 
     The page tokens of a partitioned topic have the form PARTITION/PAGE.

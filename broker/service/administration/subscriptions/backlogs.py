@@ -218,7 +218,7 @@ def _bounded(
     return (*behind, *caught_up), problem
 
 
-def _row(topic: str, one: lags.Consuming, *, is_loaded: bool) -> SubscriptionBacklog:
+def _row(topic: str, one: lags.LagSubject, *, is_loaded: bool) -> SubscriptionBacklog:
     is_group = one.kind == GROUP.code
     return SubscriptionBacklog(
         topic=topic,

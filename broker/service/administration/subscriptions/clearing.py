@@ -5,7 +5,7 @@ The limits are chosen first and applied later, so that a retry drops nothing tha
 
 from typing import Final, NamedTuple
 
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from broker.topic.state.state_records import DelayedCleared
 from broker.topic.state.subscription_name import SEPARATOR
 from broker.topic.subscriptions.backlog import skip_below
@@ -23,7 +23,7 @@ READ_ENTRIES: Final = 16
 READ_BYTES: Final = 1 << 20
 
 
-class _Waiting(NamedTuple):
+class _ScheduleEnd(NamedTuple):
     """A schedule's last record, its number of messages, and one above the last fired sequence."""
 
     ledger_id: int
@@ -33,7 +33,7 @@ class _Waiting(NamedTuple):
 
 
 _KEYS: Final = tuple(SEPARATOR + key for key in ("ledger", "entry", "waiting", "fired"))
-"""The stored keys of `_Waiting` in an operation's targets. No member can have such a name."""
+"""The stored keys of `_ScheduleEnd` in an operation's targets. No member can have such a name."""
 TO_END: Final = SEPARATOR + "end"
 """The key that marks the targets of a seek to the end."""
 BY_COUNT: Final = SEPARATOR + "count"
@@ -48,7 +48,7 @@ async def clearing_targets(topic: Topic, resolver: PolicyResolver) -> Targets:
     if not (policies.clear_backlog_drops_delayed and topic.schedule.unlogged):
         return targets
     last = topic.state.schedule.position
-    waiting = _Waiting(
+    waiting = _ScheduleEnd(
         ledger_id=last.ledger_id,
         entry_id=last.entry_id,
         messages=topic.schedule.unlogged,
@@ -66,7 +66,7 @@ def count_cleared(subscription: Subscription, targets: Targets) -> int:
     """Return the number of messages that `skip_to` would drop for `clearing_targets`."""
     delayed = 0
     if _KEYS[0] in targets:
-        waiting = _Waiting(*(targets[key] for key in _KEYS))
+        waiting = _ScheduleEnd(*(targets[key] for key in _KEYS))
         delayed = max(waiting.messages - subscription.cleared_messages, 0)
     return delayed + subscription.cursor.unacknowledged_below(targets[""])
 
@@ -77,14 +77,14 @@ async def skip_to(topic: Topic, subscription: Subscription, targets: Targets) ->
     cause = Cause.SKIPPED if BY_COUNT in targets else Cause.CLEARED
     if _KEYS[0] not in targets:
         return await skip_below(subscription, end, cause)
-    waiting = _Waiting(*(targets[key] for key in _KEYS))
+    waiting = _ScheduleEnd(*(targets[key] for key in _KEYS))
     async with subscription.positioning.lock:
         dropped = await _drop_delayed(topic, subscription, waiting, end)
     return dropped + await skip_below(subscription, end, cause)
 
 
 async def _drop_delayed(
-    topic: Topic, subscription: Subscription, waiting: _Waiting, first_ordinal: int
+    topic: Topic, subscription: Subscription, waiting: _ScheduleEnd, first_ordinal: int
 ) -> int:
     topic.refuse_if_closing()
     through = Position(LedgerId(waiting.ledger_id), EntryId(waiting.entry_id))

@@ -13,7 +13,7 @@ from broker.service.administration.partitions.operation_values import Proposal
 from broker.service.administration.partitions.partitioned_operations import PartitionedOperations
 from broker.service.administration.routing import Routing
 from broker.service.administration.subscriptions.discard_preview import sum_of_previews
-from broker.service.administration.subscriptions.subscribing import Subscribing
+from broker.service.administration.subscriptions.subscribing import PartitionSubscribing
 from broker.service.administration.topics.merging import sum_of_partitions
 from broker.topic.state.subscription_name import SEPARATOR
 from magnetar.admin.backlog_values import BacklogAnalysis, DiscardPreview
@@ -36,7 +36,7 @@ class Subscriptions:
     """
 
     def __init__(
-        self, routing: Routing, operations: PartitionedOperations, subscribing: Subscribing
+        self, routing: Routing, operations: PartitionedOperations, subscribing: PartitionSubscribing
     ) -> None:
         self._routing = routing
         self._operations = operations

@@ -13,7 +13,7 @@ from broker.service.administration.partitions.operation_values import (
 )
 from broker.service.administration.partitions.partitioned_operations import (
     PartitionedOperations,
-    Plan,
+    PreparedOperation,
 )
 from broker.topic.state.subscription_name import check_name, group_of, member_name
 from broker.topic.subscriptions.agreement import settings_of
@@ -32,7 +32,7 @@ from metadata.partitioned_topics import PartitionedTopicRecord
 from metadata.subscriptions import SubscriptionRecord, SubscriptionSettings
 
 
-class Subscribing:
+class PartitionSubscribing:
     """Keeps a subscription and its settings the same on all partitions of a topic."""
 
     def __init__(
@@ -139,7 +139,7 @@ class Subscribing:
         is_done: Callable[[], bool],
         topic: PartitionedTopicRecord,
         proposal: Proposal,
-    ) -> Plan | None:
+    ) -> PreparedOperation | None:
         if is_done():
             return None
         partitions, found = await self._prepare(topic, proposal)
@@ -149,7 +149,7 @@ class Subscribing:
         # Prefer the settings of a partition that has consumers.
         agreed = sorted(found, key=lambda one: not one.in_use)
         replicated = request.replicated or any(one.replicated for one in found)
-        return Plan(
+        return PreparedOperation(
             partitions,
             SubscriptionRecord(
                 proposal.subscription,
@@ -161,17 +161,25 @@ class Subscribing:
             ),
         )
 
-    async def _plan_creating(self, topic: PartitionedTopicRecord, proposal: Proposal) -> Plan:
+    async def _plan_creating(
+        self, topic: PartitionedTopicRecord, proposal: Proposal
+    ) -> PreparedOperation:
         partitions, found = await self._prepare(topic, proposal)
         if len(found) == len(partitions):
             raise ResourceExists(
                 f"{topic.name} already has a subscription {proposal.subscription!r}"
             )
-        return Plan(partitions, _record_of(proposal, len(partitions), found))
+        return PreparedOperation(partitions, _record_of(proposal, len(partitions), found))
 
-    async def _plan_storing(self, topic: PartitionedTopicRecord, proposal: Proposal) -> Plan | None:
+    async def _plan_storing(
+        self, topic: PartitionedTopicRecord, proposal: Proposal
+    ) -> PreparedOperation | None:
         partitions, found = await self._prepare(topic, proposal)
-        return Plan(partitions, _record_of(proposal, len(partitions), found)) if found else None
+        return (
+            PreparedOperation(partitions, _record_of(proposal, len(partitions), found))
+            if found
+            else None
+        )
 
     async def _prepare(
         self, topic: PartitionedTopicRecord, proposal: Proposal

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from broker.topic.forwarding.forward_queue import is_forwarding
 from broker.topic.on_done import done
-from broker.topic.state.deduplication import Source
+from broker.topic.state.deduplication import ProducerState
 from broker.topic.topic import Topic
 
 
@@ -29,14 +29,14 @@ async def forget_idle_names(topic: Topic, idle_before_ms: int, prefix: str) -> i
     return len(names)
 
 
-def _idle_sources(topic: Topic) -> Iterator[Source]:
+def _idle_sources(topic: Topic) -> Iterator[ProducerState]:
     """Yield the idle names of clients. Those that send dead letters belong to the brokers."""
     for source in topic.state.sources:
         if source.idle_since_ms and not source.automatic and not is_forwarding(source.name):
             yield source
 
 
-def _is_needed(topic: Topic, source: Source) -> bool:
+def _is_needed(topic: Topic, source: ProducerState) -> bool:
     """Return whether the name has unfinished writes, an open transaction or schedule records."""
     if source.in_flight:
         return True

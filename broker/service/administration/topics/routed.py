@@ -11,9 +11,9 @@ from broker.service.administration.partitions.operation_values import Proposal
 from broker.service.administration.partitions.partitioned_operations import PartitionedOperations
 from broker.service.administration.partitions.resizing import Resizing
 from broker.service.administration.routing import Routing
-from broker.service.administration.schedule.routed import Schedule
+from broker.service.administration.schedule.routed import RoutedSchedule
 from broker.service.administration.subscriptions.routed import Subscriptions
-from broker.service.administration.subscriptions.subscribing import Subscribing
+from broker.service.administration.subscriptions.subscribing import PartitionSubscribing
 from broker.service.administration.topics.catalog import AdministeredCatalog
 from broker.service.administration.topics.listing import joined, topic_filter
 from broker.service.administration.topics.merging import sum_of_topics
@@ -38,14 +38,14 @@ class RoutedAdministration:
         catalog: AdministeredCatalog,
         routing: Routing,
         operations: PartitionedOperations,
-        subscribing: Subscribing,
+        subscribing: PartitionSubscribing,
         resizing: Resizing,
         groups: GroupListing,
     ) -> None:
         self.topics = Topics(catalog, routing, operations, subscribing, resizing, groups)
         self.subscriptions = Subscriptions(routing, operations, subscribing)
         self.messages = Messages(routing)
-        self.schedule = Schedule(routing, catalog)
+        self.schedule = RoutedSchedule(routing, catalog)
 
 
 class Topics:
@@ -56,7 +56,7 @@ class Topics:
         catalog: AdministeredCatalog,
         routing: Routing,
         operations: PartitionedOperations,
-        subscribing: Subscribing,
+        subscribing: PartitionSubscribing,
         resizing: Resizing,
         groups: GroupListing,
     ) -> None:

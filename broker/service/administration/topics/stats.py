@@ -106,7 +106,7 @@ async def topic_stats(
     )
 
 
-def _groups(groups: Iterable[lags.Consuming]) -> tuple[GroupStats, ...]:
+def _groups(groups: Iterable[lags.LagSubject]) -> tuple[GroupStats, ...]:
     return tuple(
         GroupStats(one.name, one.backlog_messages, lag=one.lag(), is_uncommitted=one.is_uncommitted)
         for one in sorted(groups, key=lambda one: one.name)

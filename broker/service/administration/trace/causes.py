@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Final
 
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from magnetar.admin.inspection_values import SubscriptionTrace
 
 OPEN_STATES: Final = frozenset({"waiting", "held", "failed", "dead_lettering"})

@@ -16,7 +16,7 @@ from broker.features.mqtt.state.records import PRODUCER_PREFIX
 from broker.features.mqtt.trace import sessions_of, state_in
 from broker.features.mqtt_exchange.conversion import to_exchange, topic_of
 from broker.features.queues.feature import Queues
-from broker.features.queues.routing.deaths import Reason, dead_letter
+from broker.features.queues.routing.deaths import DeathReason, dead_letter
 from broker.features.queues.routing.message import Message, message_at
 from broker.features.queues.routing.names import mqtt_topic, queue_topic
 from broker.features.queues.routing.values import MQTT_SESSIONS, Queue
@@ -25,7 +25,7 @@ from broker.service.administration.trace.causes import with_cause
 from broker.service.broker import Broker
 from broker.topic.forwarding.copies import view_of
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from broker.topic.topic import Topic
 from magnetar.admin.inspection_values import MessageTrace, SubscriptionTrace
 from magnetar.errors import InvalidArgument, InvalidFrame
@@ -135,7 +135,9 @@ class FeatureTrace:
             targets = [one for one in targets if one.topic != self._topic.name]
         if own is not None and isinstance(dead_letter_exchange, str):
             key = own.rules.dead_letter_routing_key
-            letter = dead_letter(message, own.name, Reason.REJECTED, 0, dead_letter_exchange, key)
+            letter = dead_letter(
+                message, own.name, DeathReason.REJECTED, 0, dead_letter_exchange, key
+            )
             queues = topology.route(dead_letter_exchange, letter, is_due=True)
             targets[:0] = (
                 self._target(x, letter, own.name) for x in queues if x is not MQTT_SESSIONS

@@ -21,7 +21,7 @@ from broker.service.broker import Broker
 from broker.topic.forwarding.copies import view_of
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.schedule.core import State
-from broker.topic.state.passed import Cause
+from broker.topic.state.skip_history import Cause
 from broker.topic.state.subscription_name import group_of
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic

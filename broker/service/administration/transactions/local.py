@@ -15,7 +15,7 @@ from broker.features.groups.feature import GROUP
 from broker.features.groups.store import pending_offsets
 from broker.features.transactions import records
 from broker.features.transactions.api import PULSAR_NAMESPACE
-from broker.features.transactions.feature import Transactions
+from broker.features.transactions.feature import TransactionFeature
 from broker.features.transactions.records import CoordinatorRecord
 from broker.features.transactions.store import TransactionStore, Unfinished
 from broker.service.administration.clients.privacy import may_see_clients
@@ -131,13 +131,13 @@ class LocalTransactions:
         places = _Places(broker.access)
         unloaded = await broker.stored_states.unloaded()
         is_listed = broker.inventory.complete
-        busy = await loading_or_closing(broker.registry, Transactions, _is_coordinator)
+        busy = await loading_or_closing(broker.registry, TransactionFeature, _is_coordinator)
         coordinators = filter(_may_coordinate, unloaded)
         stored = await broker.stored_states.summaries(coordinators, records.FORMAT, _unfinished_in)
         by_topic = stored.by_topic
         loaded = [topic for topic in broker.registry.all() if not topic.closing]
         for topic in loaded:
-            if may_be_internal(topic.name) and (feature := topic.features.get(Transactions)):
+            if may_be_internal(topic.name) and (feature := topic.features.get(TransactionFeature)):
                 by_topic[topic.name] = [*feature.store.unfinished.values()]
         rows = await _rows_of(chain.from_iterable(by_topic.values()), wanted, places)
 

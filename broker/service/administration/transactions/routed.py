@@ -5,7 +5,7 @@ from typing import Final, cast
 
 from broker.access.context import acting_as, require_principal
 from broker.access.rules import ABORT_TRANSACTION, Resource, namespace_resource
-from broker.api.half_messages import Decide, Decision
+from broker.api.half_messages import Decide, HalfMessageDecision
 from broker.api.requests import SYSTEM, NotPermitted
 from broker.api.transactions import Status, id_in
 from broker.features.transactions.api import PULSAR_NAMESPACE, TransactionHandle
@@ -39,7 +39,7 @@ from magnetar.topic import TopicName
 _HALF_MESSAGE: Final = "@scheduled:"
 
 
-class Transactions:
+class RoutedTransactions:
     """Serves the admin calls on transactions, for the current principal."""
 
     def __init__(self, broker: Broker, routing: Routing) -> None:
@@ -132,7 +132,7 @@ class Transactions:
             topic = TopicName.parse(
                 f"persistent://{namespace.tenant}/{namespace.namespace}/{local}"
             )
-            decide = Decide(ScheduledId.parse(place), Decision.ROLLBACK, {})
+            decide = Decide(ScheduledId.parse(place), HalfMessageDecision.ROLLBACK, {})
         except InvalidArgument:
             return False
         # A rollback has the same outcome when it is repeated, because producers retry it.

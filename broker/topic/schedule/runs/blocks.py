@@ -45,7 +45,7 @@ _DIGEST: Final = struct.Struct("16s")
 _PLACE: Final = struct.Struct("<qqi")
 
 
-class Kind(IntEnum):
+class BlockKind(IntEnum):
     MESSAGES = 1
     TOMBSTONES = 2
     NAMES = 3
@@ -166,12 +166,12 @@ class Footer:
     keys: KeyIndex | None = None
 
 
-def _with_checksum(kind: Kind, count: int, *parts: Buffer) -> bytes:
+def _with_checksum(kind: BlockKind, count: int, *parts: Buffer) -> bytes:
     body = b"".join((_HEAD.pack(0, _VERSION, kind, 0, count)[4:], *parts))
     return crc32c(body).to_bytes(4, "little") + body
 
 
-def _verify_header(data: Buffer, kind: Kind) -> tuple[int, memoryview]:
+def _verify_header(data: Buffer, kind: BlockKind) -> tuple[int, memoryview]:
     view = memoryview(data)
     if len(view) < _HEAD.size:
         raise CorruptRecord(
@@ -190,12 +190,12 @@ def _verify_header(data: Buffer, kind: Kind) -> tuple[int, memoryview]:
 
 def encode_messages(sequences: array[int], batch: bytes) -> bytes:
     """Encode a block of messages. `batch` contains the messages with their due times and ids."""
-    return _with_checksum(Kind.MESSAGES, len(sequences), column_bytes(sequences), batch)
+    return _with_checksum(BlockKind.MESSAGES, len(sequences), column_bytes(sequences), batch)
 
 
 def decode_messages(data: Buffer) -> MarkBlock:
     """Decode a block of messages. Raises CorruptRecord."""
-    count, rest = _verify_header(data, Kind.MESSAGES)
+    count, rest = _verify_header(data, BlockKind.MESSAGES)
     try:
         sequences = read_column(rest, 0, "q", count)
         view = EntryView(rest[8 * count :], verify=False)
@@ -214,13 +214,13 @@ def encode_tombstones(marks: list[ScheduleMark]) -> bytes:
     dues_ms = array("q", [mark.due_ms for mark in marks])
     sequences = array("q", [mark.sequence for mark in marks])
     return _with_checksum(
-        Kind.TOMBSTONES, len(marks), column_bytes(dues_ms), column_bytes(sequences)
+        BlockKind.TOMBSTONES, len(marks), column_bytes(dues_ms), column_bytes(sequences)
     )
 
 
 def decode_tombstones(data: Buffer) -> MarkBlock:
     """Decode a block of tombstones. Raises CorruptRecord."""
-    count, rest = _verify_header(data, Kind.TOMBSTONES)
+    count, rest = _verify_header(data, BlockKind.TOMBSTONES)
     try:
         return MarkBlock(
             read_column(rest, 0, "q", count), read_column(rest, 8 * count, "q", count), None
@@ -268,12 +268,12 @@ def encode_names(names: list[Name]) -> bytes:
         column_bytes(array("q", [name.mark.sequence for name in names])),
         bytes([name.status for name in names]),
     )
-    return _with_checksum(Kind.NAMES, len(names), zlib.compress(b"".join(columns), 1))
+    return _with_checksum(BlockKind.NAMES, len(names), zlib.compress(b"".join(columns), 1))
 
 
 def decode_names(data: Buffer) -> NameBlock:
     """Decode a block of the message id index. Raises CorruptRecord."""
-    count, rest = _verify_header(data, Kind.NAMES)
+    count, rest = _verify_header(data, BlockKind.NAMES)
     try:
         unpacked = memoryview(zlib.decompressobj().decompress(rest, count * _NAME_BYTES + 1))
         if len(unpacked) != count * _NAME_BYTES:
@@ -296,12 +296,12 @@ def decode_names(data: Buffer) -> NameBlock:
 
 
 def encode_keys(block: KeyBlock) -> bytes:
-    return _with_checksum(Kind.KEYS, len(block), block.rows)
+    return _with_checksum(BlockKind.KEYS, len(block), block.rows)
 
 
 def decode_keys(data: Buffer) -> KeyBlock:
     """Decode a block of the index by schedule key. Raises CorruptRecord."""
-    count, rest = _verify_header(data, Kind.KEYS)
+    count, rest = _verify_header(data, BlockKind.KEYS)
     if len(rest) != count * ROW.size:
         raise CorruptRecord(
             f"invalid block of schedule keys: its size does not match its {count} entries"
@@ -349,12 +349,12 @@ def encode_footer(footer: Footer) -> bytes:
         sequences = keys.lowest_sequence, keys.highest_sequence
         sizes = _KEYS.pack(keys.count, *sequences, len(keys.firsts), len(keys.filter.words))
         columns += [sizes, *keys.firsts, column_bytes(keys.filter.words)]
-    return _with_checksum(Kind.FOOTER, blocks[0], fixed, *columns)
+    return _with_checksum(BlockKind.FOOTER, blocks[0], fixed, *columns)
 
 
 def decode_footer(data: Buffer) -> Footer:
     """Decode a sorted run's footer. Raises CorruptRecord."""
-    message_blocks, rest = _verify_header(data, Kind.FOOTER)
+    message_blocks, rest = _verify_header(data, BlockKind.FOOTER)
     try:
         (messages, tombstones, due_ms, sequence, message_bytes, tombstone_blocks, name_blocks) = (
             _FOOTER.unpack_from(rest)

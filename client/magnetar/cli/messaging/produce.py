@@ -71,7 +71,7 @@ SkipBlankLines = Annotated[
 ]
 
 
-class Source(NamedTuple):
+class MessageSource(NamedTuple):
     """A source of messages: the `-m` options, a file or stdin."""
 
     name: str
@@ -252,7 +252,7 @@ def _refuse_extra_arguments(context: typer.Context, topic: str) -> None:
 
 def _sources(
     messages: list[str], files: list[str], encoding: str, raw: bool, whole: bool, skip_blank: bool
-) -> list[Source]:
+) -> list[MessageSource]:
     """Return the message sources. Raises InvalidArgument for invalid options or empty stdin."""
     if encoding:
         check_encoding(encoding)
@@ -261,10 +261,12 @@ def _sources(
             "--skip-blank-lines cannot be combined with --whole-file, which keeps all lines"
         )
 
-    def source(file: str) -> Source:
+    def source(file: str) -> MessageSource:
         if whole:
-            return Source(shown(file), whole_of(file, "" if raw else encoding, MAX_LINE_BYTES))
-        return Source(
+            return MessageSource(
+                shown(file), whole_of(file, "" if raw else encoding, MAX_LINE_BYTES)
+            )
+        return MessageSource(
             shown(file),
             lines_of(file, encoding, raw, MAX_LINE_BYTES),
             LineChecks(shown(file), raw=raw, skip_blank=skip_blank),
@@ -274,7 +276,7 @@ def _sources(
         stdin = source("-")
         return [stdin._replace(chunks=_piped(stdin.chunks, whole))]
     given = iter([[os.fsencode(message) for message in messages]] if messages else [])
-    return [Source("-m", given), *map(source, files)]
+    return [MessageSource("-m", given), *map(source, files)]
 
 
 def _piped(lines: Iterator[list[bytes]], whole: bool) -> Iterator[list[bytes]]:
@@ -295,7 +297,7 @@ def _piped(lines: Iterator[list[bytes]], whole: bool) -> Iterator[list[bytes]]:
     return chain([first], lines)
 
 
-def _send(sender: Sender, sources: Iterable[Source]) -> None:
+def _send(sender: Sender, sources: Iterable[MessageSource]) -> None:
     """Send the messages of all sources, and report how many were stored durably.
 
     Reading stops at the first failure. Otherwise a program that pipes lines to this command would
@@ -312,7 +314,7 @@ def _send(sender: Sender, sources: Iterable[Source]) -> None:
         sender.report()
 
 
-def _send_keyed_source(sender: Sender, source: Source) -> None:
+def _send_keyed_source(sender: Sender, source: MessageSource) -> None:
     number = 0
     for chunk in source.chunks:
         for line in chunk:
@@ -329,7 +331,7 @@ def _send_keyed_source(sender: Sender, source: Source) -> None:
         sender.producer.flush()
 
 
-def _send_source(sender: Sender, source: Source) -> None:
+def _send_source(sender: Sender, source: MessageSource) -> None:
     producer = sender.producer
     line = 1
     for chunk in source.chunks:

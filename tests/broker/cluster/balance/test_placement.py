@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from broker.cluster.ownership.ownership import preferred
-from broker.cluster.ownership.placement import Brokers, Rule, eligible
+from broker.cluster.ownership.placement import Brokers, PlacementRule, eligible
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
 from metadata.brokers import BrokerRegistration
@@ -25,17 +25,17 @@ def ids(found: Brokers) -> str:
 @pytest.mark.parametrize(
     ("rule", "draining", "expected"),
     [
-        (Rule(), "a", "b gold-1 gold-2"),
-        (Rule(), "a b gold-1 gold-2", "a b gold-1 gold-2"),
-        (Rule("gold-*"), "", "gold-1 gold-2"),
-        (Rule("!gold-*"), "", "a b"),
-        (Rule("a, gold-*,!gold-2,"), "", "a gold-1"),
-        (Rule("gold-*", "b"), "gold-1", "gold-2"),
-        (Rule("gold-*", "b"), "gold-1 gold-2", "b"),
-        (Rule("x", "y"), "a", "b gold-1 gold-2"),
+        (PlacementRule(), "a", "b gold-1 gold-2"),
+        (PlacementRule(), "a b gold-1 gold-2", "a b gold-1 gold-2"),
+        (PlacementRule("gold-*"), "", "gold-1 gold-2"),
+        (PlacementRule("!gold-*"), "", "a b"),
+        (PlacementRule("a, gold-*,!gold-2,"), "", "a gold-1"),
+        (PlacementRule("gold-*", "b"), "gold-1", "gold-2"),
+        (PlacementRule("gold-*", "b"), "gold-1 gold-2", "b"),
+        (PlacementRule("x", "y"), "a", "b gold-1 gold-2"),
     ],
 )
-def test_isolation(rule: Rule, draining: str, expected: str) -> None:
+def test_isolation(rule: PlacementRule, draining: str, expected: str) -> None:
     assert ids(eligible("t/n", rule, brokers("a b gold-1 gold-2", draining))) == expected
 
 
@@ -46,7 +46,7 @@ def test_isolation(rule: Rule, draining: str, expected: str) -> None:
 def test_an_anti_affinity_group_shares_only_when_brokers_are_too_few(
     names: str, members_per_broker: list[int]
 ) -> None:
-    rule = Rule(group=("t/x", "t/y", "t/z"))
+    rule = PlacementRule(group=("t/x", "t/y", "t/z"))
     shares = [eligible(member, rule, brokers(names)) for member in rule.group]
     assert all(shares)
     assert sorted(Counter(one for share in shares for one in share).values()) == members_per_broker

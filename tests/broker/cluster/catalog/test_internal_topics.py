@@ -8,7 +8,7 @@ import pytest
 
 from broker.cluster.catalog.topic_lifecycle import TopicLifecycle
 from broker.features.groups.coordinator import topic_of
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import cluster, topics
 from broker.service.broker import Broker
 from magnetar import Client, ConsumerType, DeadLetterPolicy
@@ -113,14 +113,14 @@ async def test_kafka_reads_its_offsets_and_changes_no_internal_topic(node, sdk):
             **dict.fromkeys(USERS, False),
         }
         deleted = await raw.call(topics.DeleteTopicsRequest(names=[*INTERNAL]), 4)
-        assert {one.error for one in deleted.topics} == {Code.INVALID_TOPIC}
+        assert {one.error for one in deleted.topics} == {KafkaCode.INVALID_TOPIC}
 
         async def errors(name: str) -> set[int]:
             produced = await raw.produce(name, wire.batch((1, b"key", b"value", ())))
             return {produced.error, (await raw.trim(name, 0)).error}
 
         for name in INTERNAL:
-            await eventually(partial(errors, name), {Code.INVALID_TOPIC})
+            await eventually(partial(errors, name), {KafkaCode.INVALID_TOPIC})
 
     assert b"__exchanges2" in (await (await sdk.create_reader(OFFSETS)).read_next(30_000)).key_bytes
 

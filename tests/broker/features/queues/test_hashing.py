@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from broker.features.queues.routing.message import Message, Property, properties_of
+from broker.features.queues.routing.message import BasicProperty, Message, properties_of
 from broker.features.queues.routing.table import encode_table
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Binding, Change, Exchange, Queue
@@ -42,12 +42,16 @@ def reached(made: Topology, key="", headers=None, fields=None) -> str:
         ),
         (
             {"hash-property": "message_id"},
-            lambda one: {"fields": {} if one is None else {Property.MESSAGE_ID: str(one).encode()}},
+            lambda one: {
+                "fields": {} if one is None else {BasicProperty.MESSAGE_ID: str(one).encode()}
+            },
             "cbddccbcccddcbdccdcccdcddccacddcccddcccccbbbcccdbccccbccddcdcddccd",
         ),
         (
             {"hash-property": "timestamp"},
-            lambda one: {"fields": type(one) is int and {Property.TIMESTAMP: abs(one).to_bytes(8)}},
+            lambda one: {
+                "fields": type(one) is int and {BasicProperty.TIMESTAMP: abs(one).to_bytes(8)}
+            },
             "bbbbdcbcccddcbdccdcccdcddc" + "b" * 40,
         ),
     ],

@@ -7,9 +7,9 @@ import pytest
 
 from broker.api.requests import SYSTEM
 from broker.api.transactions import Status, TransactionInfo
-from broker.features.transactions.api import Action, Step, TransactionHandle
+from broker.features.transactions.api import Action, TransactionHandle, TransactionStep
 from broker.features.transactions.coordinator import TransactionCoordinator
-from broker.features.transactions.feature import Transactions
+from broker.features.transactions.feature import TransactionFeature
 from broker.features.transactions.participant import Participant
 from broker.settings import TransactionLimits
 from magnetar.errors import (
@@ -115,7 +115,7 @@ async def test_a_participant_that_joins_too_late_does_not_block_its_consumers(no
     await transaction.abort()
     info = TransactionInfo(transaction.handle.transaction_id, transaction.coordinator)
 
-    await node.broker.transaction_router.route(Step(Action.JOIN, info), [TOPIC])
+    await node.broker.transaction_router.route(TransactionStep(Action.JOIN, info), [TOPIC])
     await transaction.send(b"late")
     await publish(node, b"after")
 
@@ -133,7 +133,7 @@ async def test_a_join_that_arrives_after_the_commit_cannot_abort_its_messages(ma
         await reload(node, "crash")
     info = TransactionInfo(transaction.handle.transaction_id, transaction.coordinator)
 
-    await node.broker.transaction_router.route(Step(Action.JOIN, info), [TOPIC])
+    await node.broker.transaction_router.route(TransactionStep(Action.JOIN, info), [TOPIC])
     await reload(node, "crash")
 
     topic = await node.topic()
@@ -155,7 +155,8 @@ async def test_deleting_a_participant_or_the_coordinator_leaves_no_transaction_o
     await node.broker.lifecycle.delete(OTHER, force=True)
     await first.commit()
     assert (
-        len((await node.topic(first.coordinator)).features.get(Transactions).store.unfinished) == 1
+        len((await node.topic(first.coordinator)).features.get(TransactionFeature).store.unfinished)
+        == 1
     )
     await node.broker.lifecycle.delete(first.coordinator, force=True)
 
@@ -190,7 +191,7 @@ async def test_bad_requests_change_nothing(made):
 
     [left] = (
         (await node.topic(transaction.coordinator))
-        .features.get(Transactions)
+        .features.get(TransactionFeature)
         .store.unfinished.values()
     )
     assert ([*left.participants], left.status) == ([TOPIC], Status.OPEN)

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from broker.api.transactions import Status
-from broker.features.transactions.feature import Transactions
+from broker.features.transactions.feature import TransactionFeature
 from broker.settings import TransactionLimits
 from ledger.writer_handle import LedgerWriterHandle
 from magnetar.errors import MagnetarError
@@ -45,11 +45,11 @@ async def former_and_next(nodes, name: str):
 async def test_a_former_coordinator_does_not_call_an_unknown_transaction_aborted(nodes):
     name = (await Transaction.begin(nodes[0])).coordinator
     former, following = await former_and_next(nodes, name)
-    coordinator = (await following.topic(name)).features.open(Transactions).open_coordinator()
+    coordinator = (await following.topic(name)).features.open(TransactionFeature).open_coordinator()
     number = (await coordinator.begin("", 600_000)).transaction_id
 
     with pytest.raises(MagnetarError):
-        await former.features.open(Transactions).open_coordinator().status_of(number)
+        await former.features.open(TransactionFeature).open_coordinator().status_of(number)
 
 
 async def test_a_former_owner_confirms_no_outcome_of_an_unknown_transaction(nodes):
@@ -58,7 +58,7 @@ async def test_a_former_owner_confirms_no_outcome_of_an_unknown_transaction(node
     former, _ = await former_and_next(nodes, TOPIC)
 
     with pytest.raises(MagnetarError):
-        await former.features.open(Transactions).open_participant().end(1, Status.COMMITTED)
+        await former.features.open(TransactionFeature).open_participant().end(1, Status.COMMITTED)
 
 
 @pytest.mark.parametrize("where", ["coordinator", "participant"])

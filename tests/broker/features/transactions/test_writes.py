@@ -8,7 +8,7 @@ import pytest
 from broker.api.requests import SYSTEM, MessagePosition
 from broker.api.transactions import NO_PRODUCER, Status
 from broker.features.transactions.coordinator import TransactionCoordinator
-from broker.features.transactions.feature import Transactions
+from broker.features.transactions.feature import TransactionFeature
 from broker.features.transactions.participant import Participant
 from broker.settings import TransactionLimits
 from magnetar.errors import ConnectionFailed
@@ -85,7 +85,7 @@ async def test_acknowledgements_share_the_sync_of_the_outcome(node, home, monkey
     first, second, _ = (MessagePosition(x.ledger_id, x.entry_id) for x in subscriber.deliveries)
     transaction, topic = await Transaction.begin(node), await node.topic()
     await transaction.acknowledge(second)
-    participant = topic.features.open(Transactions).open_participant()
+    participant = topic.features.open(TransactionFeature).open_participant()
     with monkeypatch.context() as patch:
         writes = HeldWrites(patch, topic)
         if is_writing:
@@ -117,7 +117,7 @@ async def test_a_client_waits_for_both_writes(node, home, monkeypatch, slow):
 async def test_a_transactional_id_opens_nothing_until_its_beginning_is_durable(
     node, home, monkeypatch
 ):
-    ids = home.features.open(Transactions).open_transactional_ids()
+    ids = home.features.open(TransactionFeature).open_transactional_ids()
     producer, topic = await ids.init("id", 600_000, NO_PRODUCER), await node.topic()
     with monkeypatch.context() as patch:
         writes = HeldWrites(patch, home, await node.topic(OTHER))
@@ -138,7 +138,7 @@ async def test_a_participant_that_fails_is_left_for_the_next_request(node, home,
         handle, added = await requests.begin_and_add(SYSTEM, TOPIC, 600_000, [TOPIC])
 
     assert not added
-    assert [*home.features.open(Transactions).store.unfinished] == [handle.transaction_id]
+    assert [*home.features.open(TransactionFeature).store.unfinished] == [handle.transaction_id]
     await requests.add(SYSTEM, handle, [TOPIC])
     await Transaction(node, handle).send(b"a")
     await Transaction(node, handle).commit()

@@ -2,7 +2,7 @@
 
 from contextlib import asynccontextmanager
 
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from tests.broker.protocols.kafka.raw import connected
 from tests.support.cluster import BROKERS, ClusterOnDisk
 from tests.support.waiting import eventually
@@ -26,4 +26,7 @@ class Cluster(ClusterOnDisk):
 
 
 async def serves(raw) -> bool:
-    return (await raw.offset("t", -1)).error in (Code.NONE, Code.UNKNOWN_TOPIC_OR_PARTITION)
+    return (await raw.offset("t", -1)).error in (
+        KafkaCode.NONE,
+        KafkaCode.UNKNOWN_TOPIC_OR_PARTITION,
+    )

@@ -2,7 +2,7 @@
 
 import pytest
 
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import acls, cluster, inspection, maintenance, quotas, topics
 from broker.protocols.kafka.topics import BROKER, DELETE, SET
 from tenants.acl_index import CLUSTER_NAME, OPERATIONS
@@ -15,7 +15,7 @@ from tests.support.waiting import eventually
 __all__ = ["node"]
 
 TOPIC, CLUSTER = 2, 4
-REFUSED = Code.CLUSTER_AUTHORIZATION_FAILED
+REFUSED = KafkaCode.CLUSTER_AUTHORIZATION_FAILED
 DEFAULT_USER = [quotas.Entity("user", None)]
 
 
@@ -89,7 +89,7 @@ async def test_authorized_operations_follow_acls_and_grants(node):
     await permit(node, "create")
     await eventually(lambda: operations("tool"), ({"write", "describe", "create"}, set()))
     async with logged_in(node, "tool") as tool:
-        assert (await producers(tool)).error == Code.TOPIC_AUTHORIZATION_FAILED
+        assert (await producers(tool)).error == KafkaCode.TOPIC_AUTHORIZATION_FAILED
     await permit(node, "alter")
 
     await eventually(
@@ -147,7 +147,7 @@ async def test_a_quota_that_no_rate_can_honour_is_refused_with_the_rest_of_its_e
             ({"request_percentage": 50}, DEFAULT_USER),
             *(({"producer_byte_rate": x}, DEFAULT_USER) for x in (0, -1, 1.5, 1e30, float("nan"))),
         ):
-            assert await alter(root, valid | changes, entity) == Code.INVALID_REQUEST
+            assert await alter(root, valid | changes, entity) == KafkaCode.INVALID_REQUEST
 
         assert not await described(root)
         assert not await alter(root, {"producer_byte_rate": None}, [user])
@@ -166,4 +166,4 @@ async def test_the_throttles_of_a_broker_can_be_cleared_but_not_set(node):
         assert await error() == REFUSED
         await permit(node, "alter_configs")
         await eventually(error, 0)
-        assert await error(SET) == Code.INVALID_REQUEST
+        assert await error(SET) == KafkaCode.INVALID_REQUEST

@@ -15,7 +15,7 @@ from kio.serial import entity_reader, entity_writer
 
 from broker.protocols.kafka import produce_codec
 from broker.protocols.kafka.apis import APIS, Header, parse_request
-from broker.protocols.kafka.codec import MAX_ITEMS, Reader, decode, encode
+from broker.protocols.kafka.codec import MAX_ITEMS, KafkaReader, decode, encode
 from broker.protocols.kafka.configs import ProduceRules
 from broker.protocols.kafka.inbound import check_header, check_records
 from broker.protocols.kafka.messages import records
@@ -60,7 +60,7 @@ def test_kio_reads_and_rebuilds_each_version_of_each_message(api):
             entity_writer(schema)(rebuilt := BytesIO(), theirs)
 
             assert (size_bytes, rebuilt.getvalue()) == (len(ours), ours), (kind, version)
-            assert decode(kind, version, flexible, Reader(ours)) == message
+            assert decode(kind, version, flexible, KafkaReader(ours)) == message
 
 
 @pytest.mark.extended
@@ -86,7 +86,9 @@ def test_a_produce_request_is_decoded_as_by_the_codec(transactional_id, name):
             with suppress(InvalidFrame):
                 found = produce_codec.decode_request(damaged, 0)
             if found is not None:
-                assert found == decode(type(request), produce_codec.VERSION, True, Reader(damaged))
+                assert found == decode(
+                    type(request), produce_codec.VERSION, True, KafkaReader(damaged)
+                )
 
 
 @pytest.mark.parametrize(

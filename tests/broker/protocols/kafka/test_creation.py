@@ -3,7 +3,7 @@
 import pytest
 
 from broker.cluster.catalog.topic_catalog import TopicCatalog
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import topics
 from magnetar.errors import ConnectionLoss
 from tests.broker.protocols.kafka.raw import connected
@@ -49,7 +49,7 @@ async def test_a_topic_has_its_configs_if_its_broker_fails_after_creating_it(raw
 
     assert (await raw.create("new", configs=COMPACT)).error
 
-    assert (await raw.create("new", configs=SHORT)).error == Code.TOPIC_ALREADY_EXISTS
+    assert (await raw.create("new", configs=SHORT)).error == KafkaCode.TOPIC_ALREADY_EXISTS
     assert await state_of(raw, sdk, "new") == await usual_state(raw, sdk, COMPACT)
 
 
@@ -79,7 +79,7 @@ async def test_of_two_creations_the_successful_one_sets_the_configs(
 
     intercept(be_overtaken)
 
-    assert (await raw.create("new", configs=first)).error == Code.TOPIC_ALREADY_EXISTS
+    assert (await raw.create("new", configs=first)).error == KafkaCode.TOPIC_ALREADY_EXISTS
 
     assert await state_of(raw, sdk, "new") == await usual_state(raw, sdk, second)
 
@@ -91,7 +91,7 @@ async def test_a_creation_that_the_sdk_overtakes_leaves_no_configs(raw, sdk, int
 
     intercept(be_overtaken)
 
-    assert (await raw.create("new", configs=SHORT)).error == Code.TOPIC_ALREADY_EXISTS
+    assert (await raw.create("new", configs=SHORT)).error == KafkaCode.TOPIC_ALREADY_EXISTS
 
     assert not await sdk.admin.policies.get(topic="new")
 

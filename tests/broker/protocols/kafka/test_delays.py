@@ -3,7 +3,7 @@
 import pytest
 
 from broker.protocols.kafka.delays import DELAY, DELIVER_AT
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.topic.publishing.decisions import Decisions
 from magnetar.entry import kafka
 from tests.broker.protocols.kafka.fuzz import COMPRESSIONS, RECORDS
@@ -99,7 +99,7 @@ async def test_an_invalid_header_fails_the_whole_batch(raw, allow, loaded, heade
 
     refused = await raw.produce("t", batch(b"0", record(b"1", IN_A_DAY), record(b"2", *headers)))
 
-    assert refused.error == Code.INVALID_RECORD and "record 2" in refused.message
+    assert refused.error == KafkaCode.INVALID_RECORD and "record 2" in refused.message
     assert await stored(raw, loaded) == ([], 0)
 
 
@@ -109,7 +109,7 @@ async def test_no_part_is_stored_if_the_other_is_too_large(raw, allow, loaded, l
 
     refused = await raw.produce("t", batch(b"0", record(b"1", IN_A_DAY), large))
 
-    assert refused.error == Code.MESSAGE_TOO_LARGE
+    assert refused.error == KafkaCode.MESSAGE_TOO_LARGE
     assert await stored(raw, loaded) == ([], 0)
 
 
@@ -155,11 +155,13 @@ async def test_the_next_owner_completes_a_half_stored_batch(raw, allow, loaded, 
         raw.send(wire.produce("t", mixed))
         await eventually(lambda: loaded().schedule.count == 2)
         loaded().abandon()
-        assert (await raw.receive()).topics[0].partitions[0].error == Code.NOT_LEADER_OR_FOLLOWER
+        assert (await raw.receive()).topics[0].partitions[
+            0
+        ].error == KafkaCode.NOT_LEADER_OR_FOLLOWER
 
     codes = [(await raw.produce("t", one)).error for one in (following, mixed, following, mixed)]
 
-    assert codes == [Code.OUT_OF_ORDER_SEQUENCE_NUMBER, 0, 0, 0]
+    assert codes == [KafkaCode.OUT_OF_ORDER_SEQUENCE_NUMBER, 0, 0, 0]
     assert await stored(raw, loaded) == ([first, (first + 3) & MAX_SEQUENCE], 2)
 
 
@@ -167,9 +169,9 @@ async def test_a_delayed_batch_raises_the_epoch_and_leaves_no_gap(raw, allow):
     await allow(True)
     steps = [
         (numbered(0, "l"), 0),
-        (numbered(2, "d"), Code.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (numbered(2, "d"), KafkaCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
         (numbered(0, "d", epoch=1), 0),
-        (numbered(1, "l"), Code.INVALID_PRODUCER_EPOCH),
+        (numbered(1, "l"), KafkaCode.INVALID_PRODUCER_EPOCH),
         (numbered(1, "l", epoch=1), 0),
     ]
 
@@ -204,5 +206,5 @@ async def test_too_long_a_delay_refuses_the_whole_batch_unless_it_is_resent(raw,
     await eventually(lambda: loaded().policies.max_delivery_delay_ms > 0)
 
     assert not (await raw.produce("t", numbered(0, "d-"))).error
-    assert (await raw.produce("t", numbered(2, "d-"))).error == Code.POLICY_VIOLATION
+    assert (await raw.produce("t", numbered(2, "d-"))).error == KafkaCode.POLICY_VIOLATION
     assert await stored(raw, loaded) == ([1], 1)

@@ -8,9 +8,9 @@ import zstandard
 from kafka.record import MemoryRecords
 
 import magnetar
-from broker.cluster.ownership.ownership import Decision, Verdict
+from broker.cluster.ownership.ownership import OwnerDecision, Verdict
 from broker.protocols.kafka import fetch
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import topics
 from broker.protocols.kafka.outbound import batch_of
 from broker.topic.state.offset_state import MAX_MARKS, OffsetState
@@ -70,7 +70,7 @@ async def test_a_waiting_fetch_ends_when_its_partition_moves(raw, sdk, loaded):
 
     await sdk.admin.topics.unload("t")
 
-    assert (await raw.receive()).topics[0].partitions[0].error == Code.NOT_LEADER_OR_FOLLOWER
+    assert (await raw.receive()).topics[0].partitions[0].error == KafkaCode.NOT_LEADER_OR_FOLLOWER
     assert not (await raw.fetch("t")).error
 
 
@@ -105,12 +105,12 @@ async def test_a_deposed_owner_does_not_call_an_offset_out_of_range(
     await raw.produce("t", batch(b"a"))
     await loaded().write_checkpoint()
     node.broker.parts.takeovers.stop()  # so that it does not learn of the next owner
-    taking = Decision(Verdict.HERE, former=loaded().log.managed.owner)
+    taking = OwnerDecision(Verdict.HERE, former=loaded().log.managed.owner)
     async with made.broker("b2", **KAFKA) as other, connected(other.kafka_address) as there:
         await other.broker.registry.obtain(loaded().name, taking)
         await there.produce("t", batch(b"b"))
 
-        assert (await raw.fetch("t", 2)).error in (6, Code.KAFKA_STORAGE_ERROR)
+        assert (await raw.fetch("t", 2)).error in (6, KafkaCode.KAFKA_STORAGE_ERROR)
 
 
 @pytest.mark.parametrize(("version", "compression"), [(9, 0), (10, 4)])
@@ -130,7 +130,7 @@ async def test_only_a_fetch_that_knows_zstd_gets_it(raw, version, compression):
 
 
 @pytest.mark.parametrize(
-    ("version", "code"), [(5, Code.NOT_LEADER_OR_FOLLOWER), (6, Code.KAFKA_STORAGE_ERROR)]
+    ("version", "code"), [(5, KafkaCode.NOT_LEADER_OR_FOLLOWER), (6, KafkaCode.KAFKA_STORAGE_ERROR)]
 )
 async def test_only_a_fetch_that_knows_the_storage_error_gets_it(raw, monkeypatch, version, code):
     async def fail(*_):
@@ -213,14 +213,14 @@ async def test_deleted_records_stay_deleted_and_their_ledgers_are_freed(raw, sdk
         await raw.produce("t", batch(b"a", b"b"))
 
     assert [(await raw.trim("t", n)).start_offset for n in (3, 1)] == [3, 3]
-    assert (await raw.trim("t", 7)).error == Code.OFFSET_OUT_OF_RANGE
+    assert (await raw.trim("t", 7)).error == KafkaCode.OFFSET_OUT_OF_RANGE
     await loaded().maintain()
     assert loaded().log.managed.entries == 2
     await loaded().state.compact()
     loaded().abandon()
 
     assert [(await raw.offset("t", one)).offset for one in (EARLIEST, LATEST, 0)] == [3, 6, 3]
-    assert [(await raw.fetch("t", n)).error for n in (2, 3)] == [Code.OFFSET_OUT_OF_RANGE, 0]
+    assert [(await raw.fetch("t", n)).error for n in (2, 3)] == [KafkaCode.OFFSET_OUT_OF_RANGE, 0]
 
 
 async def test_a_subscription_keeps_the_records_that_were_deleted_for_kafka(raw, sdk, loaded):
@@ -241,7 +241,7 @@ async def test_offsets_continue_after_a_truncation(raw, sdk):
     await sdk.admin.topics.truncate("t")
 
     assert [(await raw.offset("t", one)).offset for one in (EARLIEST, LATEST)] == [2, 2]
-    assert (await raw.fetch("t", 0)).error == Code.OFFSET_OUT_OF_RANGE
+    assert (await raw.fetch("t", 0)).error == KafkaCode.OFFSET_OUT_OF_RANGE
     await raw.produce("t", batch(b"c"))
     assert await raw.values("t", 2) == {2: b"c"}
 
@@ -269,7 +269,9 @@ async def test_only_a_compacted_topic_hides_replaced_records(raw, sdk, loaded, p
         (b"c", None),
         (b"a", b"3"),
     ]
-    assert (await raw.trim("c", 1)).error == (Code.POLICY_VIOLATION if policy == "compact" else 0)
+    assert (await raw.trim("c", 1)).error == (
+        KafkaCode.POLICY_VIOLATION if policy == "compact" else 0
+    )
 
 
 async def test_the_dispatch_rate_makes_a_fetch_empty(raw, sdk):
@@ -350,7 +352,7 @@ async def test_only_an_incremental_fetch_needs_its_session(raw):
     for epoch in (0, -1):
         request.session_epoch = epoch
         response = await raw.call(request)
-        assert (response.error, response.session_id) == (Code.NONE, 0)
+        assert (response.error, response.session_id) == (KafkaCode.NONE, 0)
         assert wire.values_in(response.topics[0].partitions[0].records) == {0: b"a"}
     request.session_epoch = 1
-    assert (await raw.call(request)).error == Code.FETCH_SESSION_ID_NOT_FOUND
+    assert (await raw.call(request)).error == KafkaCode.FETCH_SESSION_ID_NOT_FOUND

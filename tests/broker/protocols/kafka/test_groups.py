@@ -6,7 +6,7 @@ import pytest
 
 from broker.features.groups.coordinator import topic_of
 from broker.features.groups.feature import Groups, group_backlogs
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import commits, consumers, groups, topics
 from broker.settings import BrokerLimits
 from magnetar import Client
@@ -67,12 +67,12 @@ async def test_a_member_gets_no_assignment_that_could_not_be_stored(raw, loaded,
 
     beat = await raw.call(request)
 
-    assert (beat.error, beat.assignment) == (Code.NOT_COORDINATOR, None)
+    assert (beat.error, beat.assignment) == (KafkaCode.NOT_COORDINATOR, None)
 
 
 async def test_an_assigned_group_follows_new_partitions_and_matching_topics(raw, monkeypatch):
     monkeypatch.setattr("broker.protocols.kafka.consumers.PATTERN_INTERVAL_S", 0)
-    assert (await raw.call(joining(pattern="("))).error == Code.INVALID_REGULAR_EXPRESSION
+    assert (await raw.call(joining(pattern="("))).error == KafkaCode.INVALID_REGULAR_EXPRESSION
     joined = await raw.call(joining(pattern="t.*"))
     for name in ("two", "other"):
         await raw.create(name, 2)
@@ -86,14 +86,14 @@ async def test_an_assigned_group_follows_new_partitions_and_matching_topics(raw,
 async def test_a_group_that_cannot_be_converted_changes_its_protocol_once_it_is_empty(raw):
     member = await raw.join_alone("g")  # its assignment is not a consumer's
     await raw.commit("g", "t", 4, *member)
-    assert (await raw.call(joining(topics=["t"]))).error == Code.GROUP_ID_NOT_FOUND
+    assert (await raw.call(joining(topics=["t"]))).error == KafkaCode.GROUP_ID_NOT_FOUND
     await raw.call(groups.LeaveGroupRequest("g", member[1]), 2)
 
     assert not (await raw.call(joining(topics=["t"]))).error
     classic = groups.JoinGroupRequest(
         "g", 60_000, protocol_type="consumer", protocols=[groups.GroupProtocol("r")]
     )
-    assert (await raw.call(classic, 3)).error == Code.INCONSISTENT_GROUP_PROTOCOL
+    assert (await raw.call(classic, 3)).error == KafkaCode.INCONSISTENT_GROUP_PROTOCOL
     await raw.call(consumers.ConsumerGroupHeartbeatRequest("g", "m", -1))
     await raw.join_alone("g")
     assert (await raw.committed("g", "t")).offset == 4
@@ -111,20 +111,21 @@ async def test_a_waiting_join_is_sent_to_the_next_coordinator(node, raw, sdk, lo
 
     await sdk.admin.topics.unload(topic_of("g"))
 
-    assert (await raw.receive()).error == Code.NOT_COORDINATOR
+    assert (await raw.receive()).error == KafkaCode.NOT_COORDINATOR
 
 
 async def test_only_members_commit_for_a_group_that_has_some(raw):
     assert not await raw.commit("g", "t", 1)
     generation, member_id = await raw.join_alone("g")
 
-    assert await raw.commit("g", "t", 2) == Code.UNKNOWN_MEMBER_ID
-    assert await raw.commit("g", "t", 2, generation - 1, member_id) == Code.ILLEGAL_GENERATION
+    assert await raw.commit("g", "t", 2) == KafkaCode.UNKNOWN_MEMBER_ID
+    assert await raw.commit("g", "t", 2, generation - 1, member_id) == KafkaCode.ILLEGAL_GENERATION
     assert (
-        await raw.commit("g", "none", 2, generation, member_id) == Code.UNKNOWN_TOPIC_OR_PARTITION
+        await raw.commit("g", "none", 2, generation, member_id)
+        == KafkaCode.UNKNOWN_TOPIC_OR_PARTITION
     )
     assert await raw.commit("g", "t", 2, generation, member_id, metadata="x" * 5_000) == 12
-    assert await raw.commit("", "t", 2) == Code.INVALID_GROUP_ID
+    assert await raw.commit("", "t", 2) == KafkaCode.INVALID_GROUP_ID
     assert (await raw.committed("g", "t")).offset == 1
 
 
@@ -146,7 +147,7 @@ async def test_groups_and_offsets_are_deleted_only_while_unused(raw):
     delete_offset = commits.OffsetDeleteRequest("g", [commits.WantedOffsets("t", [0])])
     delete = groups.DeleteGroupsRequest(["g"])
 
-    assert (await raw.call(delete)).groups[0].error == Code.NON_EMPTY_GROUP
+    assert (await raw.call(delete)).groups[0].error == KafkaCode.NON_EMPTY_GROUP
     assert (await raw.call(delete_offset)).topics[0].partitions[0].error == 86
     await raw.call(groups.LeaveGroupRequest("g", member[1]), 2)
     assert await listed(raw) == {"g": "Empty"}

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from broker.protocols.kafka import codec
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import records, topics
 from broker.topic.fetching.fetcher import Fetcher
 from tests.broker.protocols.kafka.raw import connected
@@ -83,7 +83,7 @@ async def test_a_topic_that_is_created_again_has_its_own_offsets(idle):
     await idle.call(topics.DeleteTopicsRequest(names=["t"]), 5)
     assert not (await idle.create("t")).error
 
-    assert (await idle.fetch("t", 2)).error == Code.OFFSET_OUT_OF_RANGE
+    assert (await idle.fetch("t", 2)).error == KafkaCode.OFFSET_OUT_OF_RANGE
 
 
 async def test_a_commit_and_the_isolation_level_are_noticed(idle, sdk):
@@ -107,4 +107,4 @@ def test_partitions_with_tagged_fields_are_decoded():
     codec.encode(topic, 12, True, parts)
     parts[parts.index(b"\0")] = b"\1\5\2ab"
 
-    assert codec.decode(records.FetchTopic, 12, True, codec.Reader(b"".join(parts))) == topic
+    assert codec.decode(records.FetchTopic, 12, True, codec.KafkaReader(b"".join(parts))) == topic

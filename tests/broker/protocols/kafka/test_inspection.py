@@ -6,7 +6,7 @@ import pytest
 from kafka.record import MemoryRecords
 
 from broker.protocols.kafka.codec import NOT_PROVIDED
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.fetch import MAX_TIMESTAMP
 from broker.protocols.kafka.messages import cluster, inspection, maintenance, records
 from broker.topic.fetching.fetcher import Fetcher
@@ -130,7 +130,7 @@ async def test_each_special_timestamp_needs_its_version(raw, time_ms, first_vers
         for one in (first_version - 1, first_version)
     ]
 
-    assert (older.error, found.error, found.offset) == (Code.UNSUPPORTED_VERSION, 0, offset)
+    assert (older.error, found.error, found.offset) == (KafkaCode.UNSUPPORTED_VERSION, 0, offset)
 
 
 async def test_producers_are_described_with_their_open_transactions_after_a_crash(raw, loaded):
@@ -148,8 +148,8 @@ async def test_producers_are_described_with_their_open_transactions_after_a_cras
     await eventually(lambda: not loaded().log.transactions.open)
     assert [one.transaction_start for one in (await producers(raw)).producers] == [-1, -1]
     assert [(await producers(raw, *key)).error for key in (("t", 1), ("u", 0), ("a b", 0))] == [
-        *[Code.UNKNOWN_TOPIC_OR_PARTITION] * 2,
-        Code.INVALID_TOPIC,
+        *[KafkaCode.UNKNOWN_TOPIC_OR_PARTITION] * 2,
+        KafkaCode.INVALID_TOPIC,
     ]
 
 
@@ -194,7 +194,7 @@ async def test_each_partition_is_described_only_by_its_leader(made, node, raw):
         here, there = await sizes(raw, wanted), await sizes(second, wanted)
 
         assert here and there and sorted([*here, *there]) == [("u", x) for x in range(12)]
-        assert (await producers(raw, *min(there))).error == Code.NOT_LEADER_OR_FOLLOWER
+        assert (await producers(raw, *min(there))).error == KafkaCode.NOT_LEADER_OR_FOLLOWER
 
 
 async def test_the_cluster_is_described_as_in_the_metadata(raw):
@@ -207,8 +207,8 @@ async def test_the_cluster_is_described_as_in_the_metadata(raw):
     assert (found.cluster_id, found.controller) == (metadata.cluster_id, node.node_id)
     assert found.operations == NOT_PROVIDED
     assert [(await raw.call(cluster.DescribeClusterRequest(False, x))).error for x in (2, 3)] == [
-        Code.MISMATCHED_ENDPOINT_TYPE,
-        Code.UNSUPPORTED_ENDPOINT_TYPE,
+        KafkaCode.MISMATCHED_ENDPOINT_TYPE,
+        KafkaCode.UNSUPPORTED_ENDPOINT_TYPE,
     ]
 
 
@@ -218,7 +218,7 @@ async def test_pages_have_each_partition_once(raw, names, max_partitions):
     await raw.create("a", 3)
     await raw.create("u", 2)
     request = cluster.DescribeTopicPartitionsRequest(
-        [*map(cluster.NamedTopic, names)], max_partitions
+        [*map(cluster.TopicToDescribe, names)], max_partitions
     )
     found, missing = [], []
 
@@ -244,4 +244,4 @@ async def test_topics_and_brokers_are_listed_as_having_configs(raw):
     node = str((await raw.call(cluster.MetadataRequest([]))).controller)
 
     assert (await listed(), await listed(2), await listed(version=0)) == (["t", node], ["t"], [])
-    assert await listed(2, 3) == Code.UNSUPPORTED_VERSION
+    assert await listed(2, 3) == KafkaCode.UNSUPPORTED_VERSION

@@ -3,7 +3,7 @@
 import pytest
 
 from broker.protocols.kafka.apis import PRODUCE, SIZE
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import records, topics
 from broker.settings import KafkaLimits
 from tenants.policies import MIB
@@ -37,7 +37,7 @@ async def test_the_limit_is_reported_and_a_batch_of_that_size_is_stored(made):
         assert len(largest) > len(value) and len(batch := wire.batch(largest)) == limit
         assert (await raw.produce("t", batch)).base_offset == 0
         for above in (largest + b"x", bytes(33 * MIB)):
-            assert (await raw.produce("t", wire.batch(above))).error == Code.MESSAGE_TOO_LARGE
+            assert (await raw.produce("t", wire.batch(above))).error == KafkaCode.MESSAGE_TOO_LARGE
         assert await raw.values("t") == {0: largest}
 
 
@@ -50,7 +50,7 @@ async def test_a_small_limit_is_exact(made, size_bytes):
         assert await reported_limit(raw) == limit
         assert not (await raw.produce("t", batch)).error
         above = wire.batch(bytes(size_bytes + 1))
-        assert (await raw.produce("t", above)).error == Code.MESSAGE_TOO_LARGE
+        assert (await raw.produce("t", above)).error == KafkaCode.MESSAGE_TOO_LARGE
 
 
 @pytest.fixture
@@ -74,7 +74,12 @@ async def test_each_batch_of_an_oversized_request_gets_its_own_result(narrow, ve
     )
 
     errors = [one.error for one in response.topics[0].partitions]
-    assert errors == [Code.MESSAGE_TOO_LARGE, Code.NONE, Code.REQUEST_TIMED_OUT, Code.NONE]
+    assert errors == [
+        KafkaCode.MESSAGE_TOO_LARGE,
+        KafkaCode.NONE,
+        KafkaCode.REQUEST_TIMED_OUT,
+        KafkaCode.NONE,
+    ]
     assert await narrow.values("t") == {}
     assert (await narrow.produce("t", wire.batch(values[2]), 2)).base_offset == 0
 
@@ -83,9 +88,13 @@ async def test_an_idempotent_producer_cannot_pass_a_skipped_batch(narrow):
     def batch(value: bytes, sequence: int) -> bytes:
         return wire.batch(value, producer_id=7, producer_epoch=0, base_sequence=sequence)
 
-    assert (await narrow.produce("t", batch(bytes(2 * MIB), 0))).error == Code.MESSAGE_TOO_LARGE
+    assert (
+        await narrow.produce("t", batch(bytes(2 * MIB), 0))
+    ).error == KafkaCode.MESSAGE_TOO_LARGE
 
-    assert (await narrow.produce("t", batch(b"x", 1))).error == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert (
+        await narrow.produce("t", batch(b"x", 1))
+    ).error == KafkaCode.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
 async def test_an_oversized_request_that_ends_early_closes_the_connection(narrow):

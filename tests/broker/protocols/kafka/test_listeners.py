@@ -1,6 +1,6 @@
 """The addresses that Kafka's clients get depend on the port to which they connect."""
 
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages.cluster import FindCoordinatorRequest, MetadataRequest
 from broker.service.doctor.server_rules import Servers, of_servers
 from ledger.repair.roster import Roster
@@ -35,8 +35,8 @@ async def test_a_listener_s_port_gives_its_addresses_and_leaves_out_brokers_with
         own = ids[one.kafka_address]
         assert {Address(x.host, x.port): x.node_id for x in beyond.brokers} == {OUTSIDE: own}
         assert {(x.error, x.leader) for x in beyond.topics[0].partitions} == {
-            (Code.NONE, own),
-            (Code.LEADER_NOT_AVAILABLE, -1),
+            (KafkaCode.NONE, own),
+            (KafkaCode.LEADER_NOT_AVAILABLE, -1),
         }
         assert {Address(x.host, x.port) for x in found if not x.error} == {OUTSIDE}
         assert all("--kafka-listener" in x.message for x in found if x.error)

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
-from broker.cluster.ownership.ownership import Decision, Verdict
+from broker.cluster.ownership.ownership import OwnerDecision, Verdict
 from broker.features.groups.coordinator import Coordinator, topic_of
 from magnetar.errors import ConnectionLoss
 from tests.broker.protocols.kafka.confluent_calls import consume
@@ -43,7 +43,7 @@ async def test_a_consumer_follows_a_coordinator_that_moves(
     topic, offsets = loaded(topic_of("g")), Coordinator.offsets
 
     async def moving(coordinator, group):
-        taking = Decision(Verdict.HERE, former=topic.log.managed.owner)
+        taking = OwnerDecision(Verdict.HERE, former=topic.log.managed.owner)
         await other.broker.registry.obtain(topic.name, taking)
         return await offsets(coordinator, group)
 

@@ -5,8 +5,8 @@ import gc
 import pytest
 
 from broker.protocols.kafka.connection import KafkaConnection
-from broker.protocols.kafka.errors import Code
-from broker.protocols.kafka.produce import Batch, Producers
+from broker.protocols.kafka.errors import KafkaCode
+from broker.protocols.kafka.produce import Batch, ProduceHandler
 from tests.broker.protocols.kafka.raw import RawClient, connected
 from tests.sim.kafka import wire
 from tests.sim.kafka.wire import batch
@@ -46,7 +46,7 @@ class Pipeline:
 async def pipeline(node, raw, monkeypatch):
     """A connection whose producer 9 has stored its sequence number 0 in `t`."""
     made = Pipeline()
-    connection_made, begin = KafkaConnection.connection_made, Producers.begin
+    connection_made, begin = KafkaConnection.connection_made, ProduceHandler.begin
 
     def remember(connection, transport):
         made.connection = connection
@@ -58,7 +58,7 @@ async def pipeline(node, raw, monkeypatch):
         return pending
 
     monkeypatch.setattr(KafkaConnection, "connection_made", remember)
-    monkeypatch.setattr(Producers, "begin", count)
+    monkeypatch.setattr(ProduceHandler, "begin", count)
     async with connected(node.kafka_address) as made.raw:
         assert not (await made.raw.produce("t", numbered(0))).error
         yield made
@@ -77,7 +77,7 @@ async def test_a_damaged_batch_is_answered_in_turn_and_no_later_one_overtakes_it
 
     results = await pipeline.produce(numbered(1), damaged, numbered(3), numbered(2), numbered(3))
 
-    refusals = [(Code.CORRUPT_MESSAGE, -1), (Code.OUT_OF_ORDER_SEQUENCE_NUMBER, -1)]
+    refusals = [(KafkaCode.CORRUPT_MESSAGE, -1), (KafkaCode.OUT_OF_ORDER_SEQUENCE_NUMBER, -1)]
     assert results == [(0, 1), *refusals, (0, 2), (0, 3)]
     assert pipeline.at_once == 5
 

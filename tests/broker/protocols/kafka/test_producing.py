@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import records, topics
 from magnetar import InitialPosition
 from magnetar.entry import kafka
@@ -42,18 +42,18 @@ async def test_a_batch_is_fetched_unchanged_and_the_sdk_reads_it(raw, sdk, code,
 @pytest.mark.parametrize(
     ("content", "code"),
     [
-        (batch(b"a")[:-2] + b"b\0", Code.CORRUPT_MESSAGE),
-        (batch(b"a", b"b", records=1, last_offset_delta=0), Code.INVALID_RECORD),
-        (batch(b"a", records=2, last_offset_delta=1), Code.INVALID_RECORD),
-        (batch(b"a", last_offset_delta=5), Code.INVALID_RECORD),
-        (batch(b"a") * 2, Code.INVALID_RECORD),
-        (batch(b"a", attributes=0x20), Code.INVALID_RECORD),
-        (batch(b"a", attributes=0x10), Code.INVALID_RECORD),
-        (batch(b"a", attributes=1), Code.INVALID_RECORD),
-        (batch(b"a", producer_id=1), Code.INVALID_RECORD),
-        (batch(b"a", magic=1), Code.UNSUPPORTED_FOR_MESSAGE_FORMAT),
-        (batch(bytes(6 << 20)), Code.MESSAGE_TOO_LARGE),
-        (b"", Code.INVALID_RECORD),
+        (batch(b"a")[:-2] + b"b\0", KafkaCode.CORRUPT_MESSAGE),
+        (batch(b"a", b"b", records=1, last_offset_delta=0), KafkaCode.INVALID_RECORD),
+        (batch(b"a", records=2, last_offset_delta=1), KafkaCode.INVALID_RECORD),
+        (batch(b"a", last_offset_delta=5), KafkaCode.INVALID_RECORD),
+        (batch(b"a") * 2, KafkaCode.INVALID_RECORD),
+        (batch(b"a", attributes=0x20), KafkaCode.INVALID_RECORD),
+        (batch(b"a", attributes=0x10), KafkaCode.INVALID_RECORD),
+        (batch(b"a", attributes=1), KafkaCode.INVALID_RECORD),
+        (batch(b"a", producer_id=1), KafkaCode.INVALID_RECORD),
+        (batch(b"a", magic=1), KafkaCode.UNSUPPORTED_FOR_MESSAGE_FORMAT),
+        (batch(bytes(6 << 20)), KafkaCode.MESSAGE_TOO_LARGE),
+        (b"", KafkaCode.INVALID_RECORD),
     ],
     ids=range(12),
 )
@@ -82,16 +82,16 @@ async def test_a_batch_that_expands_too_far_gets_the_code_that_splits_it(
 
     refused = await raw.produce("t", batch(*values, compress=compress, attributes=code))
 
-    assert refused.error == Code.MESSAGE_TOO_LARGE
+    assert refused.error == KafkaCode.MESSAGE_TOO_LARGE
     assert not (
         await raw.produce("t", batch(*values[1:], compress=compress, attributes=code))
     ).error
 
 
 async def test_producing_creates_no_topic_and_no_partition(raw, sdk):
-    assert (await raw.produce("other", batch(b"a"))).error == Code.UNKNOWN_TOPIC_OR_PARTITION
-    assert (await raw.produce("t", batch(b"a"), 1)).error == Code.UNKNOWN_TOPIC_OR_PARTITION
-    assert (await raw.metadata("other")).error == Code.UNKNOWN_TOPIC_OR_PARTITION
+    assert (await raw.produce("other", batch(b"a"))).error == KafkaCode.UNKNOWN_TOPIC_OR_PARTITION
+    assert (await raw.produce("t", batch(b"a"), 1)).error == KafkaCode.UNKNOWN_TOPIC_OR_PARTITION
+    assert (await raw.metadata("other")).error == KafkaCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
 @pytest.mark.parametrize("deduplication", [True, False])
@@ -123,12 +123,12 @@ async def test_a_resent_batch_gets_its_first_offset(node, raw, sdk, loaded, dedu
 async def test_gaps_and_old_epochs_are_refused_and_a_new_epoch_begins_at_0(raw, loaded):
     steps = [
         (numbered(0, 2), 0),
-        (numbered(3), Code.OUT_OF_ORDER_SEQUENCE_NUMBER),
-        (numbered(1, 2), Code.OUT_OF_ORDER_SEQUENCE_NUMBER),
-        (numbered(0), Code.OUT_OF_ORDER_SEQUENCE_NUMBER),
-        (numbered(2, epoch=1), Code.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (numbered(3), KafkaCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (numbered(1, 2), KafkaCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (numbered(0), KafkaCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (numbered(2, epoch=1), KafkaCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
         (numbered(0, epoch=1), 0),
-        (numbered(2), Code.INVALID_PRODUCER_EPOCH),
+        (numbered(2), KafkaCode.INVALID_PRODUCER_EPOCH),
         (numbered(1, epoch=1), 0),
     ]
     for content, code in steps:
@@ -151,7 +151,7 @@ async def test_a_new_producer_cannot_pass_its_own_refused_batch(raw):
 
     codes = [(await raw.receive()).topics[0].partitions[0].error for _ in range(2)]
 
-    assert codes == [Code.MESSAGE_TOO_LARGE, Code.OUT_OF_ORDER_SEQUENCE_NUMBER]
+    assert codes == [KafkaCode.MESSAGE_TOO_LARGE, KafkaCode.OUT_OF_ORDER_SEQUENCE_NUMBER]
 
 
 async def test_a_producer_continues_in_a_topic_that_was_created_again(raw):
@@ -174,7 +174,10 @@ async def test_batches_without_acks_are_stored_although_the_client_has_closed(no
 
 @pytest.mark.parametrize(
     ("policy", "code"),
-    [("producer_hold", Code.REQUEST_TIMED_OUT), ("producer_reject", Code.POLICY_VIOLATION)],
+    [
+        ("producer_hold", KafkaCode.REQUEST_TIMED_OUT),
+        ("producer_reject", KafkaCode.POLICY_VIOLATION),
+    ],
 )
 async def test_the_backlog_quota_applies(raw, sdk, monkeypatch, policy, code):
     monkeypatch.setattr("broker.protocols.kafka.produce.MAX_HOLD_S", 0.01)
@@ -197,7 +200,7 @@ async def test_a_quota_that_groups_cannot_meet_names_a_remedy_that_works(raw, sd
 
     refused = await raw.produce("own", batch(b"more"))
 
-    assert refused.error == Code.POLICY_VIOLATION
+    assert refused.error == KafkaCode.POLICY_VIOLATION
     [found] = [one for one in await sdk.admin.diagnose("own") if one.code == "backlog_quota"]
     assert found.problem.endswith("because it has no subscription")
     for advice in ((await sdk.admin.topics.stats("own")).quota.problem, found.remedy):
@@ -207,7 +210,7 @@ async def test_a_quota_that_groups_cannot_meet_names_a_remedy_that_works(raw, sd
     async def error():
         return (await raw.produce("own", batch(b"more"))).error
 
-    await eventually(error, Code.NONE)
+    await eventually(error, KafkaCode.NONE)
 
 
 async def test_a_batch_above_the_rate_is_stored_and_the_next_must_wait(raw, sdk, monkeypatch):
@@ -217,7 +220,7 @@ async def test_a_batch_above_the_rate_is_stored_and_the_next_must_wait(raw, sdk,
     response = await raw.call(wire.produce("t", batch(bytes(9_000))))
 
     assert (response.topics[0].partitions[0].base_offset, response.throttle_ms) == (0, 10)
-    assert (await raw.produce("t", batch(b"next"))).error == Code.REQUEST_TIMED_OUT
+    assert (await raw.produce("t", batch(b"next"))).error == KafkaCode.REQUEST_TIMED_OUT
 
 
 async def test_a_compacted_topic_needs_keys_and_append_times_replace_timestamps(raw):
@@ -225,7 +228,7 @@ async def test_a_compacted_topic_needs_keys_and_append_times_replace_timestamps(
         "c", 1, {"cleanup.policy": "compact", "message.timestamp.type": "LogAppendTime"}
     )
 
-    assert (await raw.produce("c", batch(b"no key"))).error == Code.INVALID_RECORD
+    assert (await raw.produce("c", batch(b"no key"))).error == KafkaCode.INVALID_RECORD
     stored = await raw.produce("c", batch((5, b"k", b"v", ())))
     assert (await raw.offset("c", 6)).timestamp_ms == stored.append_time_ms > wire.TIME_MS
 

@@ -3,7 +3,7 @@
 import pytest
 
 from broker.cluster.maintenance import log_policy
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import cluster, maintenance, topics
 from broker.service.administration.operations import Members
 from magnetar.admin.values import BookieInfo
@@ -14,7 +14,7 @@ from tests.broker.protocols.kafka.raw import connected
 from tests.sim.kafka.wire import batch
 from tests.support.waiting import eventually
 
-INVALID = Code.INVALID_REPLICA_ASSIGNMENT
+INVALID = KafkaCode.INVALID_REPLICA_ASSIGNMENT
 
 
 async def create(raw, factor=-1, assigned=(), min_in_sync=1) -> topics.CreatedTopic:
@@ -69,8 +69,8 @@ async def test_a_topic_without_a_stored_factor_is_not_below_its_minimum(raw, sdk
 @pytest.mark.parametrize(
     ("asked", "code"),
     [
-        ({"factor": 0}, Code.INVALID_REPLICATION_FACTOR),
-        ({"factor": 1, "assigned": [(0, [1])]}, Code.INVALID_REQUEST),
+        ({"factor": 0}, KafkaCode.INVALID_REPLICATION_FACTOR),
+        ({"factor": 1, "assigned": [(0, [1])]}, KafkaCode.INVALID_REQUEST),
         ({"assigned": [(0, [1]), (1, [1, 2])]}, INVALID),
         ({"assigned": [(0, [1]), (2, [1])]}, INVALID),
         ({"assigned": [(0, [])]}, INVALID),
@@ -78,7 +78,7 @@ async def test_a_topic_without_a_stored_factor_is_not_below_its_minimum(raw, sdk
 )
 async def test_an_invalid_factor_creates_nothing(raw, asked, code):
     assert (await create(raw, **asked)).error == code
-    assert (await raw.metadata("r")).error == Code.UNKNOWN_TOPIC_OR_PARTITION
+    assert (await raw.metadata("r")).error == KafkaCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
 async def test_the_factor_outlasts_growth_but_not_the_topic(raw):
@@ -87,7 +87,7 @@ async def test_the_factor_outlasts_growth_but_not_the_topic(raw):
         return (await raw.call(topics.CreatePartitionsRequest([growth]))).topics[0].error
 
     await create(raw, 2)
-    assert (await create(raw, 3)).error == Code.TOPIC_ALREADY_EXISTS
+    assert (await create(raw, 3)).error == KafkaCode.TOPIC_ALREADY_EXISTS
 
     assert [await grow([1]), await grow([1, 2], [1, 2]), await grow([1, 2])] == [
         INVALID,
@@ -95,7 +95,7 @@ async def test_the_factor_outlasts_growth_but_not_the_topic(raw):
         0,
     ]
     assert await factor_of(raw) == 2
-    await raw.call(topics.DeleteTopicsRequest([topics.NamedTopic("r")]))
+    await raw.call(topics.DeleteTopicsRequest([topics.TopicToDelete("r")]))
     await create(raw)
     assert await factor_of(raw) == 1
 
@@ -109,12 +109,14 @@ async def test_a_reassignment_changes_the_factor_and_moves_nothing(made, node, r
         for refused in ([], [leader, 1], [leader, leader], [follower, leader]):
             assert await reassign(raw, refused) == [INVALID]
         assert await reassign(raw, [leader], [leader, follower, leader]) == [INVALID] * 2
-        assert await reassign(raw, [leader], may_change=False) == [Code.INVALID_REPLICATION_FACTOR]
-        assert await reassign(raw, None, None, [leader]) == [
-            *[Code.NO_REASSIGNMENT_IN_PROGRESS] * 2,
-            Code.UNKNOWN_TOPIC_OR_PARTITION,
+        assert await reassign(raw, [leader], may_change=False) == [
+            KafkaCode.INVALID_REPLICATION_FACTOR
         ]
-        assert await reassign(raw, [leader], topic="u") == [Code.UNKNOWN_TOPIC_OR_PARTITION]
+        assert await reassign(raw, None, None, [leader]) == [
+            *[KafkaCode.NO_REASSIGNMENT_IN_PROGRESS] * 2,
+            KafkaCode.UNKNOWN_TOPIC_OR_PARTITION,
+        ]
+        assert await reassign(raw, [leader], topic="u") == [KafkaCode.UNKNOWN_TOPIC_OR_PARTITION]
         assert await factor_of(second) == 2
 
         for replicas in ([leader, follower], [leader, follower, leader], [follower]):

@@ -5,7 +5,7 @@ import struct
 import pytest
 
 from broker.features.groups.coordinator import topic_of
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import commits, groups
 from magnetar import MessageId
 from tests.broker.protocols.kafka.admin_requests import DAY_MS, listed
@@ -79,8 +79,8 @@ async def test_offsets_are_not_deleted_while_a_transaction_could_bring_them_back
     delete_offset = commits.OffsetDeleteRequest("g", [commits.WantedOffsets("t", [0])])
     delete = groups.DeleteGroupsRequest(["g"])
 
-    assert (await raw.call(delete_offset)).error == Code.NON_EMPTY_GROUP
-    assert (await raw.call(delete)).groups[0].error == Code.NON_EMPTY_GROUP
+    assert (await raw.call(delete_offset)).error == KafkaCode.NON_EMPTY_GROUP
+    assert (await raw.call(delete)).groups[0].error == KafkaCode.NON_EMPTY_GROUP
     assert (await raw.committed("g", "t")).offset == 1
     await producer.end(True)
     assert not (await raw.call(delete)).groups[0].error

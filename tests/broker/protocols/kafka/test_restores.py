@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from broker.features.groups.feature import Groups, group_backlogs
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.settings import BrokerLimits
 from broker.topic.restore_gap import RE_CREATED_MS
 from magnetar import Client
@@ -69,7 +69,7 @@ async def test_ended_transactions_keep_their_outcomes_and_the_open_one_is_aborte
         await producer.commit_offset(3)
 
     async with cluster.restored(backup) as producer.raw:
-        assert await producer.end(True) == Code.INVALID_PRODUCER_ID_MAPPING
+        assert await producer.end(True) == KafkaCode.INVALID_PRODUCER_ID_MAPPING
         assert not await producer.end(False)
         await transact(await Producer.start(producer.raw, known=producer.identity[1:]), True, b"c")
         assert await committed_values(producer.raw) == ([b"a", b"c"], await end_of(producer.raw))
@@ -92,13 +92,17 @@ async def test_running_producers_go_on_but_commit_no_transaction_that_the_restor
 
     async with cluster.restored(backup) as producer.raw:
         raw = producer.raw
-        assert await producer.end(True) == await producer.add() == Code.INVALID_PRODUCER_ID_MAPPING
-        assert await producer.produce(b"half") == Code.UNKNOWN_PRODUCER_ID
+        assert (
+            await producer.end(True)
+            == await producer.add()
+            == KafkaCode.INVALID_PRODUCER_ID_MAPPING
+        )
+        assert await producer.produce(b"half") == KafkaCode.UNKNOWN_PRODUCER_ID
         lost_epoch = producer.producer_id, producer.epoch + 2
         await transact(await Producer.start(raw, known=lost_epoch), True, b"b")
         errors = [await produce(raw, sequence) for sequence in (0, 5, 5, 6, 9)]
 
-        assert errors == [0, 0, 0, 0, Code.OUT_OF_ORDER_SEQUENCE_NUMBER]
+        assert errors == [0, 0, 0, 0, KafkaCode.OUT_OF_ORDER_SEQUENCE_NUMBER]
         assert (await committed_values(raw))[0] == [b"a", b"0", b"b", b"5", b"6"]
 
 
@@ -116,7 +120,7 @@ async def test_a_transaction_whose_coordinator_is_newer_than_the_backup_is_abort
             return await committed_values(producer.raw) == ([b"a"], await end_of(producer.raw))
 
         await eventually(is_aborted)
-        assert await producer.end(True) == Code.INVALID_PRODUCER_ID_MAPPING
+        assert await producer.end(True) == KafkaCode.INVALID_PRODUCER_ID_MAPPING
         await transact(await Producer.start(producer.raw), True, b"b")
         assert await committed_values(producer.raw) == ([b"a", b"b"], await end_of(producer.raw))
 
@@ -281,7 +285,7 @@ async def test_an_operator_adopts_transactional_messages_only_by_agreeing_to_ski
 
         refused = await run(arguments)
         assert refused.returncode and "4 messages" in refused.stderr
-        assert (await raw.metadata("t")).error == Code.UNKNOWN_TOPIC_OR_PARTITION
+        assert (await raw.metadata("t")).error == KafkaCode.UNKNOWN_TOPIC_OR_PARTITION
         done = await run([*arguments, "--skip-transactional"])
         assert done.stdout == "t has 5 messages, including those that are skipped\n"
         await transact(await Producer.start(raw), True, b"new")

@@ -8,7 +8,7 @@ import pytest
 
 from broker.access.wrong_passwords import DELAY_S, PROMPT_REFUSALS
 from broker.protocols.kafka.apis import SIZE
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import cluster
 from tenants.passwords import HASH_NAMES, SCRAM_SHA_256, SCRAM_SHA_512
 from tests.broker.access.guarded import access
@@ -97,7 +97,7 @@ async def test_the_first_round_is_no_login_and_cannot_be_restarted(node):
         with pytest.raises(ConnectionError):
             await raw.metadata("t")
         restarted = await other.call(cluster.SaslHandshakeRequest(SCRAM_SHA_256))
-        assert restarted.error == Code.ILLEGAL_SASL_STATE
+        assert restarted.error == KafkaCode.ILLEGAL_SASL_STATE
 
 
 async def test_a_proof_is_valid_only_on_its_connection(node):
@@ -105,7 +105,9 @@ async def test_a_proof_is_valid_only_on_its_connection(node):
         first_round = await challenge(raw, APP)
         await challenge(other, APP)
 
-        assert (await prove(other, *first_round, SECRET)).error == Code.SASL_AUTHENTICATION_FAILED
+        assert (
+            await prove(other, *first_round, SECRET)
+        ).error == KafkaCode.SASL_AUTHENTICATION_FAILED
         assert not (await prove(raw, *first_round, SECRET)).error
 
 
@@ -132,7 +134,7 @@ async def test_an_unknown_user_looks_like_one_with_a_wrong_password(node, made):
                 outcomes.add(outcome)
 
     assert len(salts) == 6
-    assert [one[2] for one in outcomes] == [Code.SASL_AUTHENTICATION_FAILED]
+    assert [one[2] for one in outcomes] == [KafkaCode.SASL_AUTHENTICATION_FAILED]
 
 
 async def test_repeated_wrong_passwords_are_delayed_whatever_the_namespace(node, monkeypatch):
@@ -180,9 +182,12 @@ async def test_a_renewal_keeps_the_user_and_the_namespace(node, users, user):
 @pytest.mark.parametrize(
     ("change", "code"),
     [
-        (lambda users: users.delete("shop", "app"), Code.SASL_AUTHENTICATION_FAILED),
-        (lambda users: users.set_password("shop", "app", "new"), Code.SASL_AUTHENTICATION_FAILED),
-        (lambda users: users.set_groups("shop", "app", ["fleet"]), Code.NONE),
+        (lambda users: users.delete("shop", "app"), KafkaCode.SASL_AUTHENTICATION_FAILED),
+        (
+            lambda users: users.set_password("shop", "app", "new"),
+            KafkaCode.SASL_AUTHENTICATION_FAILED,
+        ),
+        (lambda users: users.set_groups("shop", "app", ["fleet"]), KafkaCode.NONE),
     ],
     ids=["deleted", "password", "groups"],
 )
@@ -211,7 +216,7 @@ async def test_a_user_has_its_grants_and_only_a_user_of_the_cluster_can_be_a_sup
             assert not (await log_in(raw, f"{SALES}/{name}", password)).error
             errors += [(await raw.fetch("t")).error, (await raw.produce("t", batch(b"a"))).error]
 
-    assert errors == [0, *[Code.TOPIC_AUTHORIZATION_FAILED] * 3, 0, 0]
+    assert errors == [0, *[KafkaCode.TOPIC_AUTHORIZATION_FAILED] * 3, 0, 0]
 
 
 async def test_without_access_control_scram_still_needs_the_password(made, users):

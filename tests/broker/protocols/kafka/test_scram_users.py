@@ -10,7 +10,7 @@ import pytest
 from confluent_kafka import admin as confluent
 
 from broker.protocols.credentials import password_header
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import users as wire
 from broker.protocols.kafka.messages.quotas import DescribeClientQuotasRequest, QuotaFilter
 from tests.broker.access.guarded import get
@@ -87,14 +87,14 @@ async def test_each_mechanism_is_set_and_deleted_and_the_log_has_no_secret(node,
         assert await alter(boss, wire.Deletion("new", 2)) == {"new": 0}
         assert not await accepts(node, "shop/new", "pw")
         both = wire.Deletion("new", 1), wire.Deletion("new", 2)
-        assert await alter(boss, *both) == {"new": Code.RESOURCE_NOT_FOUND}
+        assert await alter(boss, *both) == {"new": KafkaCode.RESOURCE_NOT_FOUND}
         assert await accepts(node, "shop/new", "pw", "SCRAM-SHA-256")
 
         assert await alter(boss, both[0]) == {"new": 0}
         assert await describe(boss) == {"app": {1: 8192, 2: 8192}}
         assert await describe(boss, "new", "nobody", "a/b", "app", "app") == {
-            **dict.fromkeys(["new", "nobody", "a/b"], Code.RESOURCE_NOT_FOUND),
-            "app": Code.DUPLICATE_RESOURCE,
+            **dict.fromkeys(["new", "nobody", "a/b"], KafkaCode.RESOURCE_NOT_FOUND),
+            "app": KafkaCode.DUPLICATE_RESOURCE,
         }
 
     assert "set SCRAM-SHA-256 and SCRAM-SHA-512 of user 'new' of tenant shop by boss" in caplog.text
@@ -105,13 +105,13 @@ async def test_each_mechanism_is_set_and_deleted_and_the_log_has_no_secret(node,
 
 async def test_an_invalid_change_leaves_its_user_unchanged_and_does_not_stop_others(node):
     invalid = [
-        (replace(SHA_512, iterations=4095), Code.UNACCEPTABLE_CREDENTIAL),
-        (replace(SHA_512, iterations=16385), Code.UNACCEPTABLE_CREDENTIAL),
-        (replace(SHA_512, salt=b""), Code.UNACCEPTABLE_CREDENTIAL),
-        (replace(SHA_512, salted_password=b""), Code.UNACCEPTABLE_CREDENTIAL),
-        (replace(SHA_512, mechanism=0), Code.UNSUPPORTED_SASL_MECHANISM),
-        (SHA_256, Code.DUPLICATE_RESOURCE),
-        (wire.Deletion("new", 2), Code.DUPLICATE_RESOURCE),
+        (replace(SHA_512, iterations=4095), KafkaCode.UNACCEPTABLE_CREDENTIAL),
+        (replace(SHA_512, iterations=16385), KafkaCode.UNACCEPTABLE_CREDENTIAL),
+        (replace(SHA_512, salt=b""), KafkaCode.UNACCEPTABLE_CREDENTIAL),
+        (replace(SHA_512, salted_password=b""), KafkaCode.UNACCEPTABLE_CREDENTIAL),
+        (replace(SHA_512, mechanism=0), KafkaCode.UNSUPPORTED_SASL_MECHANISM),
+        (SHA_256, KafkaCode.DUPLICATE_RESOURCE),
+        (wire.Deletion("new", 2), KafkaCode.DUPLICATE_RESOURCE),
     ]
     async with logged_in(node, "boss") as boss:
         for change, code in invalid:
@@ -119,7 +119,7 @@ async def test_an_invalid_change_leaves_its_user_unchanged_and_does_not_stop_oth
             assert results == {"new": code, "good": 0}
         for name in ("", "public/new", "tenant:public/new"):
             results = await alter(boss, replace(SHA_256, name=name))
-            assert results == {name: Code.UNACCEPTABLE_CREDENTIAL}
+            assert results == {name: KafkaCode.UNACCEPTABLE_CREDENTIAL}
 
         assert [*await describe(boss)] == ["app", "good"]
 
@@ -133,7 +133,7 @@ async def test_only_an_administrator_of_the_tenant_sees_and_changes_its_users(no
         logged_in(node, "boss") as boss,
     ):
         await log_in(app, APP, SECRET)
-        refused = Code.CLUSTER_AUTHORIZATION_FAILED
+        refused = KafkaCode.CLUSTER_AUTHORIZATION_FAILED
         for raw in (app, elsewhere):
             assert await describe(raw) == await describe(raw, "app") == refused
             results = await alter(raw, SHA_512, wire.Deletion("app", 1))

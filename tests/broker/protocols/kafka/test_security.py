@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import cluster, groups, records, topics, transactions
 from broker.settings import AuthenticationLimits
 from magnetar.entry.kafka import TRANSACTIONAL
@@ -92,12 +92,12 @@ async def test_a_waiting_fetch_gets_no_record_after_its_right_has_ended(node):
             lambda: node.broker.registry.get(f"persistent://{SALES}/t-partition-0").fetcher.waiting
         )
         await sdk.admin.permissions.revoke("reader", namespace=SALES)
-        await eventually(lambda: fetch_ends_with(Code.TOPIC_AUTHORIZATION_FAILED))
+        await eventually(lambda: fetch_ends_with(KafkaCode.TOPIC_AUTHORIZATION_FAILED))
 
         assert not (await boss.produce("t", batch(b"secret"))).error
 
         result = await fetching
-        assert (result.error, bytes(result.records)) == (Code.TOPIC_AUTHORIZATION_FAILED, b"")
+        assert (result.error, bytes(result.records)) == (KafkaCode.TOPIC_AUTHORIZATION_FAILED, b"")
 
 
 async def test_without_a_login_nothing_is_served_and_frames_are_small(node):
@@ -116,7 +116,7 @@ async def test_a_wrong_login_gets_its_reason_and_ends_the_connection(node, user,
     async with connected(node.kafka_address) as raw:
         refused = await raw.log_in(user, secret)
 
-        assert refused.error == Code.SASL_AUTHENTICATION_FAILED and refused.message
+        assert refused.error == KafkaCode.SASL_AUTHENTICATION_FAILED and refused.message
         with pytest.raises(ConnectionError):
             await raw.frame()
 
@@ -140,9 +140,9 @@ async def test_a_role_can_do_only_what_it_was_granted(node):
             reader.fetch("other"),
             reader.metadata("other"),
         ]
-        assert {(await one).error for one in refused} == {Code.TOPIC_AUTHORIZATION_FAILED}
-        assert await app.commit("g", "t", 0) == Code.GROUP_AUTHORIZATION_FAILED
-        assert (await reader.committed("g", "t")).error == Code.GROUP_AUTHORIZATION_FAILED
+        assert {(await one).error for one in refused} == {KafkaCode.TOPIC_AUTHORIZATION_FAILED}
+        assert await app.commit("g", "t", 0) == KafkaCode.GROUP_AUTHORIZATION_FAILED
+        assert (await reader.committed("g", "t")).error == KafkaCode.GROUP_AUTHORIZATION_FAILED
         assert [one.name for one in (await reader.call(cluster.MetadataRequest(None))).topics] == [
             "t"
         ]
@@ -190,7 +190,7 @@ async def test_a_login_is_renewed_with_the_same_role_and_ends_with_its_token(nod
             await expired.produce("t", batch(b"c"))
         assert (
             await renewed.log_in(user, password("root"))
-        ).error == Code.SASL_AUTHENTICATION_FAILED
+        ).error == KafkaCode.SASL_AUTHENTICATION_FAILED
 
 
 async def test_the_records_of_a_share_member_whose_token_expires_go_to_another(node, monkeypatch):
@@ -231,7 +231,7 @@ async def test_a_transactional_id_needs_the_permission_to_produce_in_the_namespa
             errors.append((await raw.call(cluster.FindCoordinatorRequest("id", 1), 3)).error)
             errors.append((await raw.call(records.InitProducerIdRequest("id", 1_000))).error)
 
-    assert errors == [Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED] * 2 + [0, 0]
+    assert errors == [KafkaCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED] * 2 + [0, 0]
 
 
 async def test_a_batch_needs_the_permission_for_the_transaction_that_it_joins(node):
@@ -248,7 +248,7 @@ async def test_a_batch_needs_the_permission_for_the_transaction_that_it_joins(no
         refused = await narrow.produce("t", content)
         stored = await app.produce("t", content)
 
-    assert refused.error == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    assert refused.error == KafkaCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
     assert (stored.error, stored.base_offset) == (0, 0)
 
 
@@ -261,5 +261,5 @@ async def test_segments_are_not_limits_that_need_a_superuser(node):
         assert not deleted.topics[0].error
 
         refused = await boss.create("large", configs={"max.message.bytes": "20000000"})
-        assert refused.error == Code.TOPIC_AUTHORIZATION_FAILED
+        assert refused.error == KafkaCode.TOPIC_AUTHORIZATION_FAILED
         assert "superusers" in refused.message

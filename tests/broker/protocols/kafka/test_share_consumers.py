@@ -7,7 +7,7 @@ import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
 from confluent_kafka import admin as kafka
 
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import shares
 from tests.broker.protocols.kafka.confluent_calls import acl, call, config
 from tests.broker.protocols.kafka.secured import logged_in, node
@@ -63,21 +63,23 @@ async def test_each_request_needs_its_rights(node):
     async with logged_in(node, "svc") as raw, logged_in(node, "boss") as boss:
         member = ShareMember(raw.call, "m")
         member.topic_id = (await boss.metadata("t")).topic_id
-        assert (await member.heartbeat("t")).error == Code.GROUP_AUTHORIZATION_FAILED
-        assert (await member.fetch()).error == Code.GROUP_AUTHORIZATION_FAILED
+        assert (await member.heartbeat("t")).error == KafkaCode.GROUP_AUTHORIZATION_FAILED
+        assert (await member.fetch()).error == KafkaCode.GROUP_AUTHORIZATION_FAILED
         await call(node, "boss", "create_acls", [RIGHTS[0]])
-        assert (await member.heartbeat("t")).error == Code.TOPIC_AUTHORIZATION_FAILED
+        assert (await member.heartbeat("t")).error == KafkaCode.TOPIC_AUTHORIZATION_FAILED
         await call(node, "boss", "create_acls", [acl("svc", "DESCRIBE", "TOPIC", "t")])
 
         [moved] = (await raw.call(moving(0))).topics[0].partitions
-        assert moved.error == Code.TOPIC_AUTHORIZATION_FAILED
+        assert moved.error == KafkaCode.TOPIC_AUTHORIZATION_FAILED
         assert not (await member.heartbeat("t")).error
         [result] = partitions_in(await member.fetch())
-        assert result.error == Code.TOPIC_AUTHORIZATION_FAILED
+        assert result.error == KafkaCode.TOPIC_AUTHORIZATION_FAILED
         assert await starts(boss) == []  # it would keep a backlog
-        deleted = await raw.call(shares.DeleteOffsetsRequest("g", [shares.NamedTopic("t")]))
+        deleted = await raw.call(
+            shares.DeleteOffsetsRequest("g", [shares.TopicOfShareOffsets("t")])
+        )
         refused = {deleted.error, await delete_group(raw), await configure(raw, EARLIEST)}
-        assert refused == {Code.GROUP_AUTHORIZATION_FAILED}
+        assert refused == {KafkaCode.GROUP_AUTHORIZATION_FAILED}
 
 
 async def test_a_member_that_loses_its_right_gives_up_its_records(node):
@@ -93,5 +95,5 @@ async def test_a_member_that_loses_its_right_gives_up_its_records(node):
             node, "boss", "create_acls", [acl("svc", "READ", "TOPIC", "t", "LITERAL", "DENY")]
         )
 
-        assert await member.acknowledge({0: ACCEPT}) == Code.TOPIC_AUTHORIZATION_FAILED
+        assert await member.acknowledge({0: ACCEPT}) == KafkaCode.TOPIC_AUTHORIZATION_FAILED
         assert [*await take(other, 1)] == [0]

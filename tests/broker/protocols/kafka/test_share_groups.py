@@ -10,7 +10,7 @@ from kafka.record import MemoryRecords
 from broker.features.groups.coordinator import topic_of
 from broker.features.groups.feature import Groups
 from broker.features.groups.share_consumer import LockRules
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import consumers, groups, inspection, shares, topics
 from broker.protocols.kafka.share_configs import GROUP, ShareConfigs
 from broker.settings import GroupLimits
@@ -86,9 +86,9 @@ async def test_an_acknowledgement_without_a_lock_changes_nothing(raw, join):
     await take(first, 2)
     await second.fetch()
 
-    assert await second.acknowledge({0: ACCEPT}) == Code.INVALID_RECORD_STATE
-    assert await first.acknowledge({0: ACCEPT, 2: ACCEPT}) == Code.INVALID_RECORD_STATE
-    assert await first.acknowledge({0: ACCEPT, 1: 9}) == Code.INVALID_REQUEST
+    assert await second.acknowledge({0: ACCEPT}) == KafkaCode.INVALID_RECORD_STATE
+    assert await first.acknowledge({0: ACCEPT, 2: ACCEPT}) == KafkaCode.INVALID_RECORD_STATE
+    assert await first.acknowledge({0: ACCEPT, 1: 9}) == KafkaCode.INVALID_REQUEST
 
     assert await starts(raw) == [(0, 2)]
     assert not await first.acknowledge({0: ACCEPT, 1: ACCEPT})
@@ -102,7 +102,7 @@ async def test_an_acknowledgement_that_cannot_be_stored_fails(raw, join, loaded,
     topic, loop = loaded(), asyncio.get_running_loop()
     monkeypatch.setattr(topic, "write_state", lambda *_: loop.call_soon(topic.abandon))
 
-    assert await member.acknowledge({0: ACCEPT}) == Code.NOT_LEADER_OR_FOLLOWER
+    assert await member.acknowledge({0: ACCEPT}) == KafkaCode.NOT_LEADER_OR_FOLLOWER
 
     assert await take(member, 1) == {0: (b"a", 1)}
 
@@ -119,9 +119,9 @@ async def test_only_a_lock_that_is_not_renewed_ends(raw, join, monkeypatch):
         assert not await first.acknowledge({1: RENEW})
 
     assert await take(second, 1) == {1: (b"b", 2)}
-    assert await first.acknowledge({1: ACCEPT}) == Code.INVALID_RECORD_STATE
+    assert await first.acknowledge({1: ACCEPT}) == KafkaCode.INVALID_RECORD_STATE
     assert not await configure(raw, {"share.renew.acknowledge.enable": "false"})
-    assert await first.acknowledge({0: RENEW}) == Code.INVALID_RECORD_STATE
+    assert await first.acknowledge({0: RENEW}) == KafkaCode.INVALID_RECORD_STATE
     assert not await first.acknowledge({0: ACCEPT})
 
 
@@ -241,7 +241,7 @@ async def test_a_new_group_starts_where_its_config_says(node, raw, join, reset, 
 async def test_a_config_that_cannot_be_honoured_changes_nothing(raw, wrong):
     before = await configs_of(raw)
 
-    assert await configure(raw, EARLIEST | wrong) == Code.INVALID_CONFIG
+    assert await configure(raw, EARLIEST | wrong) == KafkaCode.INVALID_CONFIG
 
     assert await configs_of(raw) == before
 
@@ -284,7 +284,7 @@ async def test_a_topic_that_is_created_later_or_again_is_consumed_from_its_start
     assert not deleted.topics[0].error and not (await raw.create("later")).error
     await raw.produce("later", batch(b"second"))
 
-    assert await member.acknowledge({0: ACCEPT}) == Code.UNKNOWN_TOPIC_ID
+    assert await member.acknowledge({0: ACCEPT}) == KafkaCode.UNKNOWN_TOPIC_ID
     await member.heartbeat()
     member.session_epoch = 0
     assert await take(member, 1) == {0: (b"second", 1)}
@@ -298,7 +298,7 @@ async def test_a_partition_that_moves_ends_its_locks_and_loses_nothing(raw, sdk,
 
     await sdk.admin.topics.unload("t")
 
-    assert await member.acknowledge({1: ACCEPT}) == Code.INVALID_RECORD_STATE
+    assert await member.acknowledge({1: ACCEPT}) == KafkaCode.INVALID_RECORD_STATE
     assert [*await take(member, 1)] == [1]
 
 
@@ -309,7 +309,7 @@ async def test_members_join_the_next_coordinator_and_keep_their_locks(raw, join,
 
     loaded(topic_of("g")).abandon()
 
-    assert (await member.heartbeat()).error == Code.UNKNOWN_MEMBER_ID
+    assert (await member.heartbeat()).error == KafkaCode.UNKNOWN_MEMBER_ID
     member.epoch = 0
     assert not (await member.heartbeat("t")).error
     assert not await member.acknowledge({0: ACCEPT})
@@ -318,13 +318,13 @@ async def test_members_join_the_next_coordinator_and_keep_their_locks(raw, join,
 async def test_a_session_checks_its_epochs(join):
     member = await join("m")
     member.session_epoch = 1
-    assert (await member.fetch()).error == Code.SHARE_SESSION_NOT_FOUND
+    assert (await member.fetch()).error == KafkaCode.SHARE_SESSION_NOT_FOUND
     member.session_epoch = 0
-    assert await member.acknowledge({}) == Code.INVALID_SHARE_SESSION_EPOCH
-    assert (await member.fetch(outcomes={0: ACCEPT})).error == Code.INVALID_REQUEST
+    assert await member.acknowledge({}) == KafkaCode.INVALID_SHARE_SESSION_EPOCH
+    assert (await member.fetch(outcomes={0: ACCEPT})).error == KafkaCode.INVALID_REQUEST
     assert not (await member.fetch()).error
     member.session_epoch = 5
-    assert (await member.fetch()).error == Code.INVALID_SHARE_SESSION_EPOCH
+    assert (await member.fetch()).error == KafkaCode.INVALID_SHARE_SESSION_EPOCH
 
 
 async def test_a_plain_topic_of_the_sdk_is_shared_with_its_consumers(raw, sdk, join):
@@ -382,9 +382,9 @@ async def test_offsets_and_the_group_change_only_without_members(raw, sdk, join)
     await configure(raw, EARLIEST)
     await raw.produce("t", batch(b"a", b"b", b"c"))
     member = await join("m")
-    deletion = shares.DeleteOffsetsRequest("g", [shares.NamedTopic("t")])
+    deletion = shares.DeleteOffsetsRequest("g", [shares.TopicOfShareOffsets("t")])
     refused = [(await raw.call(one)).error for one in (moving(2), deletion)]
-    assert [*refused, await delete_group(raw)] == [Code.NON_EMPTY_GROUP] * 3
+    assert [*refused, await delete_group(raw)] == [KafkaCode.NON_EMPTY_GROUP] * 3
     await member.leave()
 
     assert not (await raw.call(moving(2))).topics[0].partitions[0].error
@@ -414,7 +414,7 @@ async def test_offsets_are_described_and_changed_at_other_brokers(made, node, ra
         new = [shares.NewStarts("wide", [shares.NewStart(index, 1) for index in range(8)])]
         errors = [(await x.call(shares.AlterOffsetsRequest("g", new))).error for x in (raw, there)]
 
-        assert sorted(errors) == [0, Code.NOT_COORDINATOR]
+        assert sorted(errors) == [0, KafkaCode.NOT_COORDINATOR]
         assert await starts(raw, "wide") == await starts(there, "wide") == [(1, 1)] * 8
 
 
@@ -423,15 +423,18 @@ async def test_a_name_belongs_to_one_type_of_group(raw, join):
     await raw.commit("classic", "t", 1)
     heartbeat = consumers.ConsumerGroupHeartbeatRequest("g", "m", 0, None, None, 1, ["t"], owned=[])
 
-    assert (await raw.call(heartbeat)).error == Code.GROUP_ID_NOT_FOUND
-    assert await raw.commit("g", "t", 1) == Code.GROUP_ID_NOT_FOUND
+    assert (await raw.call(heartbeat)).error == KafkaCode.GROUP_ID_NOT_FOUND
+    assert await raw.commit("g", "t", 1) == KafkaCode.GROUP_ID_NOT_FOUND
     intruder = ShareMember(raw.call, "m", "classic")
-    assert (await intruder.heartbeat("t")).error == Code.GROUP_ID_NOT_FOUND
+    assert (await intruder.heartbeat("t")).error == KafkaCode.GROUP_ID_NOT_FOUND
 
     [listed] = (await raw.call(groups.ListGroupsRequest(types=["Share"]))).groups
     assert (listed.group, listed.state) == ("g", "Stable")
     found, other = (await raw.call(shares.ShareGroupDescribeRequest(["g", "classic"]))).groups
-    assert ([x.member_id for x in found.members], other.error) == (["m"], Code.GROUP_ID_NOT_FOUND)
+    assert ([x.member_id for x in found.members], other.error) == (
+        ["m"],
+        KafkaCode.GROUP_ID_NOT_FOUND,
+    )
 
 
 async def test_a_member_without_heartbeats_is_removed(node, raw, join, loaded, monkeypatch):
@@ -474,9 +477,11 @@ async def test_a_refused_deletion_of_offsets_keeps_the_subscription(raw, sdk, jo
     await raw.create("later")
     await sdk.admin.subscriptions.create("later", "g")
 
-    response = await raw.call(shares.DeleteOffsetsRequest("g", [shares.NamedTopic("later")]))
+    response = await raw.call(
+        shares.DeleteOffsetsRequest("g", [shares.TopicOfShareOffsets("later")])
+    )
 
-    assert response.topics[0].error == Code.UNKNOWN_TOPIC_OR_PARTITION
+    assert response.topics[0].error == KafkaCode.UNKNOWN_TOPIC_OR_PARTITION
     assert [one.name for one in (await sdk.admin.topics.stats("later")).subscriptions] == ["g"]
 
 
@@ -515,6 +520,6 @@ async def test_without_auto_creation_a_group_needs_its_subscription(raw, sdk, jo
     await sdk.admin.policies.set({"auto_create_subscriptions": False}, topic="fixed")
     await sdk.admin.topics.create("fixed")
 
-    assert (await ShareMember(raw.call, "a").heartbeat("fixed")).error == Code.INVALID_REQUEST
+    assert (await ShareMember(raw.call, "a").heartbeat("fixed")).error == KafkaCode.INVALID_REQUEST
     await sdk.admin.subscriptions.create("fixed", "g")
     await join("b", "fixed")

@@ -9,7 +9,7 @@ from broker.features.groups.api import NO_OFFSET, MirroredOffset, SubscribedTopi
 from broker.features.groups.consumer_protocol import write_assignment
 from broker.features.groups.coordinator import topic_of
 from broker.features.groups.feature import Groups, group_backlogs
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import commits, groups
 from broker.topic.topic import Topic
 from magnetar.cli.admin.topic_report import report
@@ -379,7 +379,7 @@ async def test_an_offset_is_in_range_where_the_records_are_deleted_and_stays_whe
 
     await east.trim(2)
     await settle(east, west)
-    assert (await east.raw.fetch("t", await east.offset())).error == Code.OFFSET_OUT_OF_RANGE
+    assert (await east.raw.fetch("t", await east.offset())).error == KafkaCode.OFFSET_OUT_OF_RANGE
 
 
 async def test_a_site_that_is_added_to_a_compacted_topic_gets_the_values_before_the_offset():

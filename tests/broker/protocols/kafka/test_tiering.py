@@ -2,7 +2,7 @@
 
 import pytest
 
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.fetch import EARLIEST, EARLIEST_LOCAL, FIRST_PENDING_UPLOAD, LAST_TIERED
 from broker.protocols.kafka.messages import inspection
 from broker.protocols.kafka.tiering import COPY_DISABLE, DELETE_ON_DISABLE, ENABLE
@@ -62,13 +62,13 @@ async def test_what_kafka_refuses_is_refused(made, raw, sdk):
         {LOCAL_MS: "1", COPY_DISABLE: "true"},
         {LOCAL_MS: "1", "remote.copy.lag.ms": "2"},
     ):
-        assert (await raw.create("new", configs=ON | configs)).error == Code.INVALID_CONFIG
+        assert (await raw.create("new", configs=ON | configs)).error == KafkaCode.INVALID_CONFIG
     async with made.broker("b2", **KAFKA) as other, connected(other.kafka_address) as there:
         assert "--object-store" in (await there.create("new", configs=ON)).message
 
     assert not await alter(raw, ENABLE, "true") + await alter(raw, LOCAL_MS, "5000")
     for change in ("retention.ms", "1"), ("cleanup.policy", "compact"), (ENABLE, "false"):
-        assert await alter(raw, *change) == Code.INVALID_CONFIG
+        assert await alter(raw, *change) == KafkaCode.INVALID_CONFIG
     assert await policies_of(sdk) == (5000, -1, 0)
     assert not await alter(raw, DELETE_ON_DISABLE, "true") + await alter(raw, ENABLE, None, 1)
     assert await policies_of(sdk) == (None, None, None)
@@ -113,7 +113,7 @@ async def test_offsets_and_sizes_follow_the_tiers(raw, sdk, loaded):
     assert [*(await raw.values("t")).values()] == [b"a", b"b", b"c", b"d"]
 
     assert not await alter(raw, DELETE_ON_DISABLE, "true")
-    assert await alter(raw, ENABLE, "false") == Code.INVALID_CONFIG
+    assert await alter(raw, ENABLE, "false") == KafkaCode.INVALID_CONFIG
     await raw.trim("t", 3)
     assert (await offsets())[:2] == [3, 3]
     assert not await alter(raw, ENABLE, "false")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import acls, cluster, maintenance, topics
 from broker.settings import KafkaLimits
 from tests.broker.protocols.kafka.admin_requests import alter, configs_of
@@ -29,7 +29,7 @@ async def test_metadata_loads_nothing_and_only_the_leader_serves(made, node, raw
         ]
         assert 0 < sum(is_here) < 16
         codes = [(await raw.produce("wide", wire.batch(b"a"), n)).error for n in range(16)]
-        assert codes == [0 if one else Code.NOT_LEADER_OR_FOLLOWER for one in is_here]
+        assert codes == [0 if one else KafkaCode.NOT_LEADER_OR_FOLLOWER for one in is_here]
 
 
 async def test_a_plain_topic_has_one_partition_and_illegal_names_are_hidden(raw, sdk):
@@ -45,8 +45,8 @@ async def test_a_plain_topic_has_one_partition_and_illegal_names_are_hidden(raw,
 
 @pytest.mark.parametrize("name", ["a/b", "..", "t-partition-0", "x" * 241, "__consumer_offsets-1"])
 async def test_an_illegal_name_is_refused(raw, name):
-    assert (await raw.create(name)).error == Code.INVALID_TOPIC
-    assert (await raw.metadata(name, may_create=True)).error == Code.INVALID_TOPIC
+    assert (await raw.create(name)).error == KafkaCode.INVALID_TOPIC
+    assert (await raw.metadata(name, may_create=True)).error == KafkaCode.INVALID_TOPIC
 
 
 async def test_a_topic_is_created_on_first_use_if_request_and_policy_allow(raw, sdk):
@@ -55,7 +55,9 @@ async def test_a_topic_is_created_on_first_use_if_request_and_policy_allow(raw, 
     assert await sdk.admin.policies.get(topic="new") == {"created_by_kafka": True}
 
     await sdk.admin.policies.set({"auto_create_topics": False}, namespace="public/default")
-    assert (await raw.metadata("more", may_create=True)).error == Code.UNKNOWN_TOPIC_OR_PARTITION
+    assert (
+        await raw.metadata("more", may_create=True)
+    ).error == KafkaCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
 async def test_a_retention_that_an_operator_has_set_stays(raw, sdk):
@@ -71,12 +73,12 @@ async def test_a_retention_that_an_operator_has_set_stays(raw, sdk):
 @pytest.mark.parametrize(
     ("name", "partitions", "configs", "only_check", "code"),
     [
-        ("t", 1, {"retention.ms": "1"}, False, Code.TOPIC_ALREADY_EXISTS),
-        ("t", 1, {}, True, Code.TOPIC_ALREADY_EXISTS),
-        ("new", 0, {}, False, Code.INVALID_PARTITIONS),
-        ("new", 10**6, {}, False, Code.INVALID_PARTITIONS),
-        ("new", 1, {"retention": "1"}, False, Code.INVALID_CONFIG),
-        ("new", 1, {"retention.ms": "soon"}, False, Code.INVALID_CONFIG),
+        ("t", 1, {"retention.ms": "1"}, False, KafkaCode.TOPIC_ALREADY_EXISTS),
+        ("t", 1, {}, True, KafkaCode.TOPIC_ALREADY_EXISTS),
+        ("new", 0, {}, False, KafkaCode.INVALID_PARTITIONS),
+        ("new", 10**6, {}, False, KafkaCode.INVALID_PARTITIONS),
+        ("new", 1, {"retention": "1"}, False, KafkaCode.INVALID_CONFIG),
+        ("new", 1, {"retention.ms": "soon"}, False, KafkaCode.INVALID_CONFIG),
         (
             "new",
             1,
@@ -86,9 +88,9 @@ async def test_a_retention_that_an_operator_has_set_stays(raw, sdk):
                 "max.compaction.lag.ms": "8",
             },
             False,
-            Code.INVALID_CONFIG,
+            KafkaCode.INVALID_CONFIG,
         ),
-        ("new", 1, {"retention.ms": "1"}, True, Code.NONE),
+        ("new", 1, {"retention.ms": "1"}, True, KafkaCode.NONE),
     ],
 )
 async def test_a_refused_or_validated_creation_changes_nothing(
@@ -99,7 +101,7 @@ async def test_a_refused_or_validated_creation_changes_nothing(
     assert (await raw.create(name, partitions, configs, validate_only=only_check)).error == code
 
     assert await sdk.admin.policies.get(topic=name) == before
-    assert (await raw.metadata("new")).error == Code.UNKNOWN_TOPIC_OR_PARTITION
+    assert (await raw.metadata("new")).error == KafkaCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
 async def test_configs_set_policies_and_are_reported_as_given(raw, sdk):
@@ -189,16 +191,21 @@ async def test_configs_of_an_older_release_apply_only_when_they_are_set_again(ra
 async def test_a_topic_grows_and_gets_another_id_when_it_is_created_again(raw):
     first = await raw.metadata("t")
     grow = [topics.CreatePartitionsRequest([topics.Growth("t", count)]) for count in (3, 3)]
-    assert [(await raw.call(one)).topics[0].error for one in grow] == [0, Code.INVALID_PARTITIONS]
+    assert [(await raw.call(one)).topics[0].error for one in grow] == [
+        0,
+        KafkaCode.INVALID_PARTITIONS,
+    ]
     assert (await raw.produce("t", wire.batch(b"a"), 2)).base_offset == 0
 
-    deleted = await raw.call(topics.DeleteTopicsRequest([topics.NamedTopic(None, first.topic_id)]))
+    deleted = await raw.call(
+        topics.DeleteTopicsRequest([topics.TopicToDelete(None, first.topic_id)])
+    )
     again = await raw.create("t")
 
     assert (deleted.topics[0].name, deleted.topics[0].error) == ("t", 0)
     wanted = [cluster.WantedTopic(one.topic_id) for one in (again, first)]
     found = (await raw.call(cluster.MetadataRequest(wanted))).topics
-    assert {one.name: one.error for one in found} == {"t": 0, None: Code.UNKNOWN_TOPIC_ID}
+    assert {one.name: one.error for one in found} == {"t": 0, None: KafkaCode.UNKNOWN_TOPIC_ID}
 
 
 async def test_a_newer_version_of_api_versions_is_answered_in_version_0(raw):
@@ -208,7 +215,8 @@ async def test_a_newer_version_of_api_versions_is_answered_in_version_0(raw):
     response = wire.parse_response(wire.header_for(request, 0), await raw.frame())
 
     assert (
-        response.error == Code.UNSUPPORTED_VERSION and cluster.ApiRange(18, 0, 4) in response.apis
+        response.error == KafkaCode.UNSUPPORTED_VERSION
+        and cluster.ApiRange(18, 0, 4) in response.apis
     )
 
 
@@ -237,11 +245,11 @@ async def test_no_partition_needs_an_election_and_acls_need_access_control(raw):
     elected = await raw.call(maintenance.ElectLeadersRequest(topics=wanted))
 
     assert [one.error for topic in elected.topics for one in topic.partitions] == [
-        Code.ELECTION_NOT_NEEDED,
-        *[Code.UNKNOWN_TOPIC_OR_PARTITION] * 2,
+        KafkaCode.ELECTION_NOT_NEEDED,
+        *[KafkaCode.UNKNOWN_TOPIC_OR_PARTITION] * 2,
     ]
     assert not (await raw.call(maintenance.ListPartitionReassignmentsRequest())).topics
-    assert (await raw.call(acls.DescribeAclsRequest())).error == Code.SECURITY_DISABLED
+    assert (await raw.call(acls.DescribeAclsRequest())).error == KafkaCode.SECURITY_DISABLED
 
 
 @pytest.mark.extended

@@ -8,7 +8,7 @@ import pytest
 from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.features.groups.coordinator import topic_of
 from broker.features.transactions.transactional_ids import MAX_EPOCH
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import records, topics
 from broker.protocols.kafka.messages import transactions as txn
 from magnetar import InitialPosition
@@ -106,9 +106,9 @@ async def test_a_batch_is_a_duplicate_only_within_its_transaction(node, raw, mov
     await producer.end(False)
     producer.sequence = 0
 
-    assert await producer.produce(b"y") == Code.INVALID_PRODUCER_EPOCH
+    assert await producer.produce(b"y") == KafkaCode.INVALID_PRODUCER_EPOCH
     await producer.add()
-    assert await producer.produce(b"y") == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert await producer.produce(b"y") == KafkaCode.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
 async def test_a_commit_wakes_a_waiting_fetch(node, raw, loaded):
@@ -134,12 +134,12 @@ async def test_a_new_instance_fences_the_old_one_and_aborts_its_transaction(node
     new = await Producer.start(raw)
 
     assert (new.producer_id, new.epoch) == (old.producer_id, old.epoch + 1)
-    assert await old.produce(b"y") == await old.add(version=1) == Code.INVALID_PRODUCER_EPOCH
-    assert await old.add() == await old.end(True) == Code.PRODUCER_FENCED
+    assert await old.produce(b"y") == await old.add(version=1) == KafkaCode.INVALID_PRODUCER_EPOCH
+    assert await old.add() == await old.end(True) == KafkaCode.PRODUCER_FENCED
     again = records.InitProducerIdRequest("id", 1_000, *old.identity[1:])
-    assert (await raw.call(again)).error == Code.PRODUCER_FENCED
+    assert (await raw.call(again)).error == KafkaCode.PRODUCER_FENCED
     await new.send(b"a")
-    assert await old.produce(b"z") == Code.INVALID_PRODUCER_EPOCH
+    assert await old.produce(b"z") == KafkaCode.INVALID_PRODUCER_EPOCH
     await new.end(True)
     assert (await committed_values(raw), await stable_offset(raw)) == (([b"a"], 2), (0, -1))
 
@@ -149,7 +149,7 @@ async def test_a_timeout_fences_the_producer_until_it_asks_for_a_new_epoch(node,
     await producer.add()
     await eventually(lambda: node.broker.parts.transactions.counters.timed_out)
 
-    assert await producer.add() == await producer.end(True) == Code.PRODUCER_FENCED
+    assert await producer.add() == await producer.end(True) == KafkaCode.PRODUCER_FENCED
     again = await Producer.start(raw, known=producer.identity[1:])
     await again.send(b"a")
     assert not await again.end(True)
@@ -158,24 +158,24 @@ async def test_a_timeout_fences_the_producer_until_it_asks_for_a_new_epoch(node,
 
 async def test_a_batch_outside_its_transaction_is_refused(raw):
     producer = await Producer.start(raw)
-    assert await producer.produce(b"early") == Code.INVALID_PRODUCER_EPOCH
+    assert await producer.produce(b"early") == KafkaCode.INVALID_PRODUCER_EPOCH
     await producer.send(b"a")
     await producer.end(True)
 
-    assert await producer.produce(b"late") == Code.INVALID_PRODUCER_EPOCH
+    assert await producer.produce(b"late") == KafkaCode.INVALID_PRODUCER_EPOCH
     assert await committed_values(raw) == ([b"a"], 1)
 
 
 async def test_requests_may_be_repeated_at_the_next_coordinator(node, raw):
     producer = await Producer.start(raw)
-    assert await producer.end(True) == Code.INVALID_TXN_STATE
+    assert await producer.end(True) == KafkaCode.INVALID_TXN_STATE
     await producer.send(b"a")
     assert not await producer.end(True)
     for topic in node.broker.registry.all():
         await topic.state.compact()
     abandon_all(node)
 
-    assert [await producer.end(True), await producer.end(False)] == [0, Code.INVALID_TXN_STATE]
+    assert [await producer.end(True), await producer.end(False)] == [0, KafkaCode.INVALID_TXN_STATE]
     epochs = [(await Producer.start(raw, known=producer.identity[1:])).epoch for _ in range(2)]
     assert epochs == [1, 1]
 
@@ -184,12 +184,12 @@ async def test_requests_may_be_repeated_at_the_next_coordinator(node, raw):
 async def test_offsets_are_withheld_until_their_transaction_ends(node, raw, loaded, commits):
     member, producer = await raw.join_alone("g"), await Producer.start(raw)
     await raw.commit("g", "t", 1, *member)
-    assert await producer.commit_offset(9, member[0] + 1, member[1]) == Code.ILLEGAL_GENERATION
+    assert await producer.commit_offset(9, member[0] + 1, member[1]) == KafkaCode.ILLEGAL_GENERATION
     assert not await producer.commit_offset(2, *member)
     await loaded(topic_of("g")).state.compact()
     abandon_all(node)
 
-    assert await stable_offset(raw) == (Code.UNSTABLE_OFFSET_COMMIT, -1)
+    assert await stable_offset(raw) == (KafkaCode.UNSTABLE_OFFSET_COMMIT, -1)
     assert (await raw.committed("g", "t")).offset == 1
     await producer.end(commits)
     abandon_all(node)
@@ -212,7 +212,7 @@ async def test_a_transaction_follows_growth_and_stays_out_of_a_topic_created_aga
     await raw.call(topics.DeleteTopicsRequest(names=["t"]), 5)
     await raw.create("t")
 
-    assert await producer.produce(b"x") == Code.INVALID_PRODUCER_EPOCH
+    assert await producer.produce(b"x") == KafkaCode.INVALID_PRODUCER_EPOCH
     await raw.call(topics.CreatePartitionsRequest([topics.Growth("t", 2)]))
     await eventually(lambda: _has_partitions(raw, 2))
     request = txn.AddPartitionsToTxnRequest(*producer.identity, [records.TopicPartitions("t", [1])])
@@ -239,15 +239,15 @@ async def test_tools_list_and_describe_transactions(raw):
         [records.TopicPartitions("t", [0])],
         idle.producer_id,
     )
-    assert (await raw.metadata(TRANSACTION_TOPICS[0])).error == Code.INVALID_TOPIC
+    assert (await raw.metadata(TRANSACTION_TOPICS[0])).error == KafkaCode.INVALID_TOPIC
 
 
 async def test_bad_ids_and_timeouts_are_refused(raw):
     requests = [("", 1), ("x" * 2_000, 1), ("id", 0), ("id", 10**9)]
     errors = [(await raw.call(records.InitProducerIdRequest(*one))).error for one in requests]
 
-    assert errors == [Code.INVALID_REQUEST] * 2 + [Code.INVALID_TRANSACTION_TIMEOUT] * 2
-    assert await Producer(raw, "id", 1, 0).add() == Code.INVALID_PRODUCER_ID_MAPPING
+    assert errors == [KafkaCode.INVALID_REQUEST] * 2 + [KafkaCode.INVALID_TRANSACTION_TIMEOUT] * 2
+    assert await Producer(raw, "id", 1, 0).add() == KafkaCode.INVALID_PRODUCER_ID_MAPPING
 
 
 async def test_a_producer_gets_a_new_id_when_its_epochs_run_out(raw, monkeypatch):
@@ -259,7 +259,7 @@ async def test_a_producer_gets_a_new_id_when_its_epochs_run_out(raw, monkeypatch
     new = await Producer.start(raw)
 
     assert (new.producer_id != old.producer_id, new.epoch) == (True, 0)
-    assert await old.end(True) == Code.INVALID_PRODUCER_ID_MAPPING
+    assert await old.end(True) == KafkaCode.INVALID_PRODUCER_ID_MAPPING
     assert await committed_values(raw) == ([], 1)
 
 
@@ -273,7 +273,7 @@ async def test_an_unused_id_expires(node, raw, monkeypatch):
     for topic in node.broker.registry.all():
         await topic.maintain()
 
-    assert [await idle.add(), await busy.add()] == [Code.INVALID_PRODUCER_ID_MAPPING, 0]
+    assert [await idle.add(), await busy.add()] == [KafkaCode.INVALID_PRODUCER_ID_MAPPING, 0]
 
 
 async def test_statistics_and_metrics_show_what_an_open_transaction_holds_back(node, raw, sdk):

@@ -8,8 +8,8 @@ from typing import NamedTuple
 
 from broker.features.mqtt.events import Event
 from broker.protocols.mqtt.fields import (
-    Property,
-    Reader,
+    PacketReader,
+    PropertyId,
     binary,
     encode_properties,
     varint_at,
@@ -51,18 +51,18 @@ def packet(first_byte: int, body: bytes) -> bytes:
     return bytes([first_byte]) + varint(len(body)) + body
 
 
-def read_properties(data: Reader) -> dict:
+def read_properties(data: PacketReader) -> dict:
     """Return them by lower-case name. User properties and subscription ids are lists."""
-    own, found = Reader(data.take(data.varint())), {}
+    own, found = PacketReader(data.take(data.varint())), {}
     while own:
-        if (number := own.number(1)) == Property.USER:
+        if (number := own.number(1)) == PropertyId.USER:
             found.setdefault("user", []).extend((own.text(), own.text()))
-        elif number == Property.SUBSCRIPTION_ID:
+        elif number == PropertyId.SUBSCRIPTION_ID:
             found.setdefault("subscription_id", []).append(own.varint())
         elif number in (*_BYTE_PROPERTIES, 0x13):  # only other servers send these
             own.take(2 if number == 0x13 else 1)
         else:
-            found[Property(number).name.lower()] = own._value_of(Property(number))
+            found[PropertyId(number).name.lower()] = own._value_of(PropertyId(number))
     return found
 
 
@@ -80,7 +80,7 @@ class Raw:
         self.referee = Referee(version)
 
     def _properties(self, values: dict) -> bytes:
-        data = encode_properties({Property[name.upper()]: one for name, one in values.items()})
+        data = encode_properties({PropertyId[name.upper()]: one for name, one in values.items()})
         return varint(len(data)) + data if self.version == 5 else b""
 
     def next_packet_id(self) -> int:
@@ -96,7 +96,7 @@ class Raw:
                     received += data
                     continue
             raise Closed
-        first_byte, data = received[0], Reader(bytes(received[found[1] : sum(found)]))
+        first_byte, data = received[0], PacketReader(bytes(received[found[1] : sum(found)]))
         del received[: sum(found)]
         kind, is_v5 = first_byte >> 4, self.version == 5
         check = partial(self.referee.check, first_byte, sum(found))

@@ -3,7 +3,7 @@
 import pytest
 
 from broker.features.mqtt.events import Event
-from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import ReasonCode
 from broker.protocols.mqtt.packets import Codec
 from broker.settings import MqttLimits
 from tests.broker.protocols.mqtt.raw import Closed
@@ -19,7 +19,7 @@ def test_each_error_gets_a_code_that_its_packet_may_have(kind, at):
     codec = Codec(MqttLimits())
     codec.version = 5
 
-    for reason in (one for one in Reason if one >= 0x80):
+    for reason in (one for one in ReasonCode if one >= 0x80):
         sent = codec.encode(Event(kind, 1, reason=reason))[at]
 
         assert sent in REASONS[kind] and sent >= 0x80
@@ -37,7 +37,7 @@ async def test_a_broker_that_stops_during_a_login_is_unavailable(cluster):
     for one in [*connections]:
         one.close()
 
-    assert await late.closed() == Reason.SERVER_UNAVAILABLE
+    assert await late.closed() == ReasonCode.SERVER_UNAVAILABLE
 
 
 async def test_a_login_whose_response_would_be_too_large_is_refused(cluster):
@@ -46,7 +46,7 @@ async def test_a_login_whose_response_would_be_too_large_is_refused(cluster):
     with pytest.raises(Closed) as refused:
         await cluster.client("a", maximum_packet_size=10)
 
-    assert refused.value.reason == Reason.PACKET_TOO_LARGE
+    assert refused.value.reason == ReasonCode.PACKET_TOO_LARGE
     await first.sync()
 
 
@@ -57,4 +57,4 @@ async def test_a_request_whose_response_would_be_too_large_is_refused(cluster):
     with pytest.raises(Closed) as refused:
         await small.subscribe(*"a" * 16)
 
-    assert refused.value.reason == Reason.PACKET_TOO_LARGE
+    assert refused.value.reason == ReasonCode.PACKET_TOO_LARGE

@@ -10,8 +10,8 @@ from broker.features.mqtt.events_pb2 import Message as MqttMessage
 from broker.features.mqtt_exchange.conversion import to_exchange, to_mqtt, topic_of
 from broker.features.mqtt_exchange.feature import EXCHANGE, MqttExchange
 from broker.features.queues.routing.message import (
+    BasicProperty,
     Message,
-    Property,
     join_properties,
     parse_properties,
     properties_of,
@@ -60,7 +60,7 @@ async def test_each_message_reaches_the_other_side_once(empty_cluster, worker):
     ]
     found = [one.message for one in await worker.receive(6)]
     assert [one.body for one in found] == [b"%d" % number for number in range(1, 7)]
-    assert [(*x[:2], x.properties.fields[Property.DELIVERY_MODE]) for x in found[3:]] == [
+    assert [(*x[:2], x.properties.fields[BasicProperty.DELIVERY_MODE]) for x in found[3:]] == [
         ("amq.topic", "site.1.reading", b"\1"),
         ("amq.topic", "site." + "x" * 250, b"\2"),
         ("amq.topic", "site.will", b"\2"),
@@ -252,10 +252,12 @@ async def test_each_side_keeps_its_grants_and_no_denial_is_evaded(made):
 
 def test_mqtt_properties_become_those_that_rabbitmq_gives():
     def converted(ttl_ms=0, user=(), **known):
-        encoded = mqtt.encode_properties({mqtt.Property[x.upper()]: y for x, y in known.items()})
+        encoded = mqtt.encode_properties({mqtt.PropertyId[x.upper()]: y for x, y in known.items()})
         message = MqttMessage(topic="a", qos=1, properties=encoded, user_properties=user)
         found = to_exchange(message, 5_999, ttl_ms).properties
-        return {x.name: y for x, y in found.fields.items() if x != Property.HEADERS}, found.headers
+        return {
+            x.name: y for x, y in found.fields.items() if x != BasicProperty.HEADERS
+        }, found.headers
 
     assert converted(
         59_990,
@@ -286,10 +288,10 @@ def test_mqtt_properties_become_those_that_rabbitmq_gives():
 def test_amqp_properties_become_those_that_rabbitmq_gives():
     headers = {"s": "v", "i": 3, "b": True, "l": [1], "x": b"\xff", "x-reply-to-topic": "r.s/t"}
     fields = {
-        Property.CONTENT_TYPE: b"t",
-        Property.HEADERS: encode_table(headers),
-        Property.CORRELATION_ID: b"c",
-        Property.EXPIRATION: b"60500",
+        BasicProperty.CONTENT_TYPE: b"t",
+        BasicProperty.HEADERS: encode_table(headers),
+        BasicProperty.CORRELATION_ID: b"c",
+        BasicProperty.EXPIRATION: b"60500",
     }
     message = Message("amq.topic", "a.b/c", parse_properties(join_properties(fields)), b"")
 
@@ -299,8 +301,8 @@ def test_amqp_properties_become_those_that_rabbitmq_gives():
     assert found.user_properties == ["b", "true", "i", "3", "s", "v"]
     assert found.properties == mqtt.encode_properties(
         {
-            mqtt.Property.CONTENT_TYPE: "t",
-            mqtt.Property.RESPONSE_TOPIC: "r/s/t",
-            mqtt.Property.CORRELATION_DATA: b"c",
+            mqtt.PropertyId.CONTENT_TYPE: "t",
+            mqtt.PropertyId.RESPONSE_TOPIC: "r/s/t",
+            mqtt.PropertyId.CORRELATION_DATA: b"c",
         }
     )

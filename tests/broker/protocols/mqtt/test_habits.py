@@ -9,7 +9,7 @@ from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt.links.linked_connection import LinkedConnection
 from broker.protocols.mqtt.aliases import MAX_ALIASED_CHARACTERS
 from broker.protocols.mqtt.connection import MAX_PENDING_BYTES
-from broker.protocols.mqtt.fields import Reader, binary
+from broker.protocols.mqtt.fields import PacketReader, binary
 from broker.protocols.mqtt.packets import MAX_FILTERS, Codec
 from broker.settings import MqttLimits
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Raw, read_properties
@@ -32,7 +32,7 @@ def codec_for(limits: MqttLimits | None = None, **properties) -> Codec:
 def sent(codec: Codec, topic: str, payload: bytes = b"") -> tuple[str, int | None] | None:
     """Return the topic and the alias of a PUBLISH, or None if it is too large to be sent."""
     packet = codec.encode(Event(Event.PUBLISH, message=Message(topic=topic, payload=payload)))
-    data = Reader(packet[1:])
+    data = PacketReader(packet[1:])
     data.varint()
     fits = len(packet) <= codec.max_packet_bytes
     return (data.text(), read_properties(data).get("topic_alias")) if fits else None

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from broker.features.mqtt.retained.keys import Pattern, key_of, topic_of
-from broker.features.mqtt.retained.runs import Page, Row, Run, RunBuilder, summaries_in
+from broker.features.mqtt.retained.runs import Row, Run, RunBuilder, RunPage, summaries_in
 from broker.features.mqtt.retained.table import NotLoaded, Recent, RetainedTable
 from broker.features.mqtt.state.records import Retained
 from magnetar.errors import CorruptRecord
@@ -43,7 +43,7 @@ class Table(RetainedTable):
             except NotLoaded as missing:
                 for place in [one for one in missing.places if self.cached(one) is None]:
                     data = self.entries[place.run][place.entry]
-                    self.cache(place, Page(data) if place.is_page else data, 1 << 30)
+                    self.cache(place, RunPage(data) if place.is_page else data, 1 << 30)
                     self.reads += 1
         return call(*arguments)
 
@@ -96,8 +96,8 @@ def test_a_golden_run_is_read_and_written_as_ever():
 
     [summary] = summaries_in(index)
 
-    assert Page(page).rows(0, values) == rows
+    assert RunPage(page).rows(0, values) == rows
     assert (summary.last_key, summary.entry, summary.expires_ms) == ("é", len(values), 2**41)
     assert entries_of(rows, 10) == stored
     with pytest.raises(CorruptRecord, match="upgrade this broker"):
-        Page(page[:3] + b"\2" + page[4:])
+        RunPage(page[:3] + b"\2" + page[4:])

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from broker.protocols.pulsar.errors import Code
+from broker.protocols.pulsar.errors import PulsarCode
 from magnetar import Client
 from tests.broker.access.guarded import KEY
 from tests.broker.protocols.pulsar.raw import Refused
@@ -24,10 +24,10 @@ async def broker(**settings):
         yield node, sdk
 
 
-async def refusal(work) -> Code:
+async def refusal(work) -> PulsarCode:
     with pytest.raises(Refused) as caught:
         await work
-    return Code(caught.value.code)
+    return PulsarCode(caught.value.code)
 
 
 def token(role: str, valid_s: float | None = None) -> dict:

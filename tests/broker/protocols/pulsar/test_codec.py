@@ -13,7 +13,7 @@ from broker.protocols.pulsar.inbound import check_batch
 from broker.protocols.pulsar.message_ids import acknowledged_position, words_of
 from broker.protocols.pulsar.outbound import PartForm, batches_of
 from broker.topic.publishing.unordered_ids import UnorderedIds
-from broker.topic.state.deduplication import Source
+from broker.topic.state.deduplication import ProducerState
 from magnetar.entry import Columns, EntryView, Prefix, encode_batch, encode_prefix
 from tests.broker.protocols.pulsar.fuzz import run_seed
 from tests.client.entry.pulsar_batches import batch
@@ -118,7 +118,7 @@ def test_an_encrypted_batch_that_a_site_has_stored_in_version_1_keeps_its_metada
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_new_batch_is_taken_for_a_duplicate_however_the_ids_interleave(seed):
-    random, source, ids = Random(seed), Source("p", automatic=False), UnorderedIds(-1)
+    random, source, ids = Random(seed), ProducerState("p", automatic=False), UnorderedIds(-1)
     for first in range(0, 400, 20):
         by_key = {}
         for number in range(first, first + 20):

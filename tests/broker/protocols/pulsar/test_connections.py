@@ -6,7 +6,7 @@ import aiohttp
 import pytest
 
 from broker.api.requests import AccessMode
-from broker.protocols.pulsar.errors import Code
+from broker.protocols.pulsar.errors import PulsarCode
 from broker.protocols.pulsar.frames import encode
 from broker.settings import PulsarLimits
 from magnetar import Client, InitialPosition
@@ -61,12 +61,12 @@ async def test_batches_and_commands_that_arrive_together_are_handled_in_order(mo
 @pytest.mark.parametrize(
     ("fields", "code"),
     [
-        ({"messages": 1_000}, Code.NOT_ALLOWED),
-        ({"transaction_low": 1}, Code.NOT_ALLOWED),
-        ({"transaction_high": 1}, Code.NOT_ALLOWED),
-        ({"marker_type": 21}, Code.NOT_ALLOWED),
-        ({"properties": [{"key": b"large", "value": bytes(2_000)}]}, Code.NOT_ALLOWED),
-        (None, Code.CHECKSUM),
+        ({"messages": 1_000}, PulsarCode.NOT_ALLOWED),
+        ({"transaction_low": 1}, PulsarCode.NOT_ALLOWED),
+        ({"transaction_high": 1}, PulsarCode.NOT_ALLOWED),
+        ({"marker_type": 21}, PulsarCode.NOT_ALLOWED),
+        ({"properties": [{"key": b"large", "value": bytes(2_000)}]}, PulsarCode.NOT_ALLOWED),
+        (None, PulsarCode.CHECKSUM),
     ],
 )
 async def test_after_a_refused_batch_no_later_one_is_stored(fields, code):
@@ -98,9 +98,9 @@ async def test_what_is_not_supported_is_refused_and_creates_nothing():
             await refusal(client.open_producer(TOPIC, access_mode=9)),
         ]
 
-        assert set(codes) == {Code.NOT_ALLOWED}
+        assert set(codes) == {PulsarCode.NOT_ALLOWED}
         missing = client.request("get_partitions", "partitions", topic=TOPIC, may_create=False)
-        assert await refusal(missing) is Code.TOPIC_NOT_FOUND
+        assert await refusal(missing) is PulsarCode.TOPIC_NOT_FOUND
         assert not (await sdk.admin.topics.list("public/default")).topics
 
 
@@ -108,11 +108,11 @@ async def test_the_limits_of_connections_and_streams():
     limits = PulsarLimits(max_connections=1, max_streams=1, max_requests=1)
     async with broker(pulsar=limits) as (node, _), connected(node.pulsar_address) as client:
         async with connected(node.pulsar_address, log_in=False) as second:
-            assert await refusal(second.log_in()) is Code.TOO_MANY_REQUESTS
+            assert await refusal(second.log_in()) is PulsarCode.TOO_MANY_REQUESTS
             await second.until_closed()
         await client.subscribe(TOPIC)
 
-        assert await refusal(client.open_producer(TOPIC)) is Code.NOT_ALLOWED
+        assert await refusal(client.open_producer(TOPIC)) is PulsarCode.NOT_ALLOWED
         await client.request("close_consumer", stream_id=1)
         await client.open_producer(TOPIC)
 
@@ -203,7 +203,7 @@ async def test_a_backlog_quota_that_rejects_closes_the_producer_and_refuses_it()
             return (await client.next("send_receipt", "close_producer"))[0] == "close_producer"
 
         await eventually(is_closed)
-        assert await refusal(client.open_producer(TOPIC)) is Code.QUOTA_EXCEEDED
+        assert await refusal(client.open_producer(TOPIC)) is PulsarCode.QUOTA_EXCEEDED
 
 
 @pytest.mark.extended
@@ -260,7 +260,7 @@ async def test_a_listener_has_its_own_address():
             return client.request("lookup", "lookup_result", topic=TOPIC, listener=listener)
 
         assert (await lookup("Outside")).url == "pulsar://broker.example:16650"
-        assert await refusal(lookup("other")) is Code.NOT_ALLOWED
+        assert await refusal(lookup("other")) is PulsarCode.NOT_ALLOWED
 
 
 async def test_the_clients_of_a_listener_s_port_need_not_name_it():
@@ -338,7 +338,7 @@ async def test_a_terminated_topic_ends_producers_and_consumers_that_understand_i
         client.publish(b"x")
 
         await client.next("close_producer")
-        assert await refusal(client.open_producer(TOPIC)) is Code.TOPIC_TERMINATED
+        assert await refusal(client.open_producer(TOPIC)) is PulsarCode.TOPIC_TERMINATED
         assert [one[0] for one in client.unread] == ([] if "Go" in version else ["end_of_topic"])
 
 
@@ -388,7 +388,7 @@ async def test_a_producer_that_a_quota_refuses_fences_nobody():
 
         opening = client.open_producer(TOPIC, 2, access_mode=AccessMode.EXCLUSIVE_WITH_FENCING)
 
-        assert await refusal(opening) is Code.QUOTA_EXCEEDED
+        assert await refusal(opening) is PulsarCode.QUOTA_EXCEEDED
         assert len((await sdk.admin.topics.stats(TOPIC)).producers) == 1
 
 
@@ -405,4 +405,4 @@ async def test_a_producer_fences_another_of_the_same_name():
 
         await former.expect("close_producer")
         returning = former.open_producer(TOPIC, topic_epoch=epoch, **fields)
-        assert await refusal(returning) is Code.PRODUCER_FENCED
+        assert await refusal(returning) is PulsarCode.PRODUCER_FENCED

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from broker.api.requests import SubscriptionKind
-from broker.protocols.pulsar.client import Client
+from broker.protocols.pulsar.client import PulsarClient
 from tests.broker.protocols.pulsar.connecting import TOPIC, broker
 from tests.broker.protocols.pulsar.raw import RawClient, connected
 
@@ -26,13 +26,13 @@ def shrink(transport, option: int) -> None:
 @pytest.fixture
 async def clients(monkeypatch):
     """A connection with small socket buffers, one for producers, and the SDK's client."""
-    create = Client.__init__
+    create = PulsarClient.__init__
 
     def create_small(client, context, transport) -> None:
         shrink(transport, socket.SO_SNDBUF)
         create(client, context, transport)
 
-    monkeypatch.setattr(Client, "__init__", create_small)
+    monkeypatch.setattr(PulsarClient, "__init__", create_small)
     async with (
         broker() as (node, sdk),
         connected(node.pulsar_address) as client,

@@ -8,7 +8,7 @@ import pytest
 
 from broker.api.hash_ranges import hash_of
 from broker.api.requests import SubscriptionKind
-from broker.protocols.pulsar.errors import Code
+from broker.protocols.pulsar.errors import PulsarCode
 from broker.settings import BrokerLimits
 from magnetar import ConsumerType
 from magnetar.errors import ConsumerBusy
@@ -186,8 +186,8 @@ async def test_the_keys_of_an_idle_consumer_go_to_no_other(site):
 
 async def test_malformed_ranges_create_nothing(site):
     for ranges in ([(5, 4)], [(-1, 4)], [(0, 65_536)], [(5, 9), (0, 5)]):
-        assert await refusal(site.join(*ranges)) is Code.CONSUMER_ASSIGN
-    assert await refusal(site.join(key_shared={"mode": 1})) is Code.CONSUMER_ASSIGN
+        assert await refusal(site.join(*ranges)) is PulsarCode.CONSUMER_ASSIGN
+    assert await refusal(site.join(key_shared={"mode": 1})) is PulsarCode.CONSUMER_ASSIGN
     assert not (await site.sdk.admin.topics.list("public/default")).topics
 
 
@@ -195,17 +195,17 @@ async def test_overlaps_and_mixed_modes_are_refused_while_a_consumer_is_there(si
     first = await site.join((10, 20), (40, 50))
     await site.send_keys()
     for overlapping in ((0, 10), (20, 30), (12, 13), (30, 60)):
-        assert await refusal(site.join(overlapping)) is Code.CONSUMER_ASSIGN
+        assert await refusal(site.join(overlapping)) is PulsarCode.CONSUMER_ASSIGN
     between = await site.join((21, 39))
-    assert await refusal(site.join()) is Code.CONSUMER_BUSY
+    assert await refusal(site.join()) is PulsarCode.CONSUMER_BUSY
     with pytest.raises(ConsumerBusy, match="with sticky hash ranges"):
         await site.sdk.subscribe(TOPIC, "s", consumer_type=ConsumerType.KeyShared)
 
     for client in (first, between):
         await client.request("close_consumer", stream_id=1)
-    assert await refusal(site.join(LOW, **READER)) is Code.NOT_ALLOWED
+    assert await refusal(site.join(LOW, **READER)) is PulsarCode.NOT_ALLOWED
     assert await take(await site.join(), len(KEYS)) == KEYS
-    assert await refusal(site.join(LOW)) is Code.CONSUMER_BUSY
+    assert await refusal(site.join(LOW)) is PulsarCode.CONSUMER_BUSY
 
 
 async def test_a_reader_keeps_no_other_keys(site):

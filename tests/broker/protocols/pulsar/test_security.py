@@ -7,7 +7,7 @@ import time
 import pulsar
 import pytest
 
-from broker.protocols.pulsar.errors import Code
+from broker.protocols.pulsar.errors import PulsarCode
 from broker.settings import OidcSettings
 from magnetar import AuthenticationToken
 from magnetar.enums import TlsMode
@@ -60,7 +60,7 @@ async def expect_refusal(node, method: str, secret: str) -> None:
     """Use the raw client, because the Python client retries a refused login until its timeout."""
     async with connected(node.pulsar_address, log_in=False) as raw:
         login = raw.log_in(auth_method=method, auth_data=secret.encode())
-        assert await refusal(login) is Code.AUTHENTICATION
+        assert await refusal(login) is PulsarCode.AUTHENTICATION
 
 
 async def test_the_python_client_logs_in_with_a_password(made, tmp_path):
@@ -121,7 +121,7 @@ async def test_every_request_needs_its_permission(made):
         await prepare(node)
         for fields in ({}, {"auth_method": "token", "auth_data": b"\xffwrong"}):
             async with connected(node.pulsar_address, log_in=False) as nobody:
-                assert await refusal(nobody.log_in(**fields)) is Code.AUTHENTICATION
+                assert await refusal(nobody.log_in(**fields)) is PulsarCode.AUTHENTICATION
                 await nobody.until_closed()
         async with connected(node.pulsar_address, **token("stranger")) as stranger:
             codes = {
@@ -134,7 +134,7 @@ async def test_every_request_needs_its_permission(made):
             await app.open_producer(ORDERS)
             codes.add(await refusal(app.subscribe(ORDERS)))
             codes.add(await refusal(app.open_producer(ORDERS, 2, initial_subscription="s")))
-            assert codes == {Code.AUTHORIZATION}
+            assert codes == {PulsarCode.AUTHORIZATION}
 
             async with client(node, "boss") as boss:
                 await boss.admin.permissions.revoke("app", namespace="shop/sales")
@@ -156,7 +156,7 @@ async def test_a_client_that_answers_the_challenge_keeps_its_producer(made):
                 await one.next("auth_challenge")
                 one.send("auth_response", auth={"data": token(role)["auth_data"]})
 
-            assert await refusal(changing.expect("pong")) is Code.AUTHENTICATION
+            assert await refusal(changing.expect("pong")) is PulsarCode.AUTHENTICATION
             await silent.until_closed()
             answering.publish(b"x")
             await answering.expect("send_receipt")

@@ -1,6 +1,6 @@
 """Pattern consumers learn of new and deleted topics without polling."""
 
-from broker.protocols.pulsar.errors import Code
+from broker.protocols.pulsar.errors import PulsarCode
 from broker.protocols.pulsar.topic_watches import hash_of
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import access, client, prepare
@@ -67,7 +67,7 @@ async def test_the_client_is_made_to_evaluate_a_pattern_with_look_around():
             await sdk.admin.topics.create("orders-DLQ")
 
             assert await change(raw) == ([], [])
-            assert await refusal(watch(raw, pattern)) is Code.NOT_ALLOWED
+            assert await refusal(watch(raw, pattern)) is PulsarCode.NOT_ALLOWED
         await eventually(lambda: node.broker.parts.topic_watches.watchers == 0)
 
 
@@ -76,7 +76,7 @@ async def test_an_older_client_is_refused_such_a_pattern_so_that_it_keeps_pollin
         broker() as (node, _),
         connected(node.pulsar_address, client_version="Pulsar-Java-v3.0.7") as raw,
     ):
-        assert await refusal(watch(raw, f"{IN}(?!.*-DLQ).*")) is Code.NOT_ALLOWED
+        assert await refusal(watch(raw, f"{IN}(?!.*-DLQ).*")) is PulsarCode.NOT_ALLOWED
         assert "subscribe at the earliest position" in caplog.text
         assert node.broker.parts.topic_watches.watchers == 0
         await watch(raw, f"{IN}.*")
@@ -91,7 +91,7 @@ async def test_a_watch_needs_a_grant_and_ends_with_it(made):
         await prepare(node)
         permissions = root.admin.permissions
         async with connected(node.pulsar_address, **token("watcher")) as raw:
-            assert await refusal(watch(raw, pattern, "shop/sales")) is Code.AUTHORIZATION
+            assert await refusal(watch(raw, pattern, "shop/sales")) is PulsarCode.AUTHORIZATION
             await permissions.grant("watcher", ["consume"], namespace="shop/sales")
             await watch(raw, pattern, "shop/sales")
 
@@ -106,5 +106,5 @@ async def test_an_older_client_keeps_polling_if_its_pattern_can_have_unsent_flag
         broker() as (node, _),
         connected(node.pulsar_address, client_version="Pulsar-Java-v4.0.1") as raw,
     ):
-        assert await refusal(watch(raw, "public/default/orders.*")) is Code.NOT_ALLOWED
+        assert await refusal(watch(raw, "public/default/orders.*")) is PulsarCode.NOT_ALLOWED
         assert (await watch(raw, f"{IN}orders.*")).topics_hash == hash_of([])

@@ -6,7 +6,7 @@ import pytest
 
 from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.features.transactions.api import PULSAR_ASSIGNMENT
-from broker.protocols.pulsar.errors import Code
+from broker.protocols.pulsar.errors import PulsarCode
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import ORDERS, access, bearer, get, prepare
 from tests.broker.features.transactions.conftest import RELOADS
@@ -57,7 +57,7 @@ async def test_a_client_finds_its_coordinators_without_creating_anything():
             await refusal(Transaction.begin(client, timeout_ms=0)),
             await refusal(Transaction.begin(client, timeout_ms=(1 << 64) - 1)),
         ]
-        assert set(codes) == {Code.NOT_ALLOWED}
+        assert set(codes) == {PulsarCode.NOT_ALLOWED}
         assert [*await sdk.admin.tenants.list()] == ["public"]
 
 
@@ -92,29 +92,29 @@ async def test_a_transaction_that_has_timed_out_refuses_every_request():
         delivery, _ = await client.receive()
 
         for work in (late.add_subscription(), late.acknowledge(delivery), late.commit()):
-            assert await refusal(work) is Code.INVALID_TRANSACTION_STATUS
+            assert await refusal(work) is PulsarCode.INVALID_TRANSACTION_STATUS
         message = batch([(b"b", {}), (b"c", {})], sequence_id=1, highest_sequence_id=2)
         client.send(
             "send", framed(*message), producer_id=1, sequence_id=1, highest_sequence_id=2, **late.id
         )
         _, error, _ = await client.next("send_error")
-        assert (error.code, error.sequence_id) == (Code.NOT_ALLOWED, 2)
+        assert (error.code, error.sequence_id) == (PulsarCode.NOT_ALLOWED, 2)
         await late.abort()
 
 
 async def test_only_a_new_connection_learns_the_outcome_again():
     async with session() as (client, node, _), connected(node.pulsar_address) as second:
         transaction = await Transaction.begin(client, TOPIC)
-        assert await refusal(transaction.end(7)) is Code.NOT_ALLOWED
+        assert await refusal(transaction.end(7)) is PulsarCode.NOT_ALLOWED
         await transaction.commit()
 
-        assert await refusal(transaction.commit()) is Code.TRANSACTION_NOT_FOUND
+        assert await refusal(transaction.commit()) is PulsarCode.TRANSACTION_NOT_FOUND
         transaction.client = second
-        assert await refusal(transaction.abort()) is Code.INVALID_TRANSACTION_STATUS
+        assert await refusal(transaction.abort()) is PulsarCode.INVALID_TRANSACTION_STATUS
         await transaction.commit()
         for low in (0, 77, (1 << 64) - 1):
             unknown = Transaction(client, {"transaction_low": low})
-            assert await refusal(unknown.commit()) is Code.TRANSACTION_NOT_FOUND
+            assert await refusal(unknown.commit()) is PulsarCode.TRANSACTION_NOT_FOUND
 
 
 @pytest.mark.parametrize("version", ["Pulsar-Java-v4", "Pulsar Go 0.20"])
@@ -174,7 +174,7 @@ async def test_messages_of_a_batch_are_acknowledged_by_different_transactions(ki
             await transaction.add_subscription()
             await transaction.acknowledge(delivery, pending)
 
-        assert await refusal(dropped.acknowledge(delivery)) is Code.TRANSACTION_CONFLICT
+        assert await refusal(dropped.acknowledge(delivery)) is PulsarCode.TRANSACTION_CONFLICT
         assert await backlog(sdk) == 3
         await kept.commit()
         await dropped.abort()
@@ -229,7 +229,7 @@ async def test_an_acknowledgement_that_a_commit_would_not_apply_is_refused(subsc
         _, delivery, _ = await client.next("deliver")
         transaction = await Transaction.begin(client, TOPIC)
 
-        assert await refusal(transaction.acknowledge(delivery, 0b10)) is Code.NOT_ALLOWED
+        assert await refusal(transaction.acknowledge(delivery, 0b10)) is PulsarCode.NOT_ALLOWED
 
 
 async def test_a_transaction_outlives_the_broker_of_its_topic_and_its_coordinator():
@@ -279,7 +279,7 @@ async def test_a_stopping_broker_tells_the_client_to_find_its_coordinator_again(
         transaction = await Transaction.begin(client, TOPIC)
         node.broker.parts.membership.stopping = True
 
-        assert await refusal(transaction.commit()) is Code.COORDINATOR_NOT_FOUND
+        assert await refusal(transaction.commit()) is PulsarCode.COORDINATOR_NOT_FOUND
         node.broker.parts.membership.stopping = False
         await transaction.commit()
 
@@ -298,13 +298,14 @@ async def test_any_role_begins_a_transaction_but_needs_permissions_for_its_topic
             own, foreign = await Transaction.begin(app, ORDERS), await Transaction.begin(stranger)
             path = f"{METADATA}/3/{own.id['transaction_low']}"
 
-            assert await refusal(foreign.add(ORDERS)) is Code.AUTHORIZATION
-            assert await refusal(foreign.add_subscription(ORDERS)) is Code.AUTHORIZATION
+            assert await refusal(foreign.add(ORDERS)) is PulsarCode.AUTHORIZATION
+            assert await refusal(foreign.add_subscription(ORDERS)) is PulsarCode.AUTHORIZATION
             assert (
-                await refusal(Transaction(stranger, own.id).abort()) is Code.TRANSACTION_NOT_FOUND
+                await refusal(Transaction(stranger, own.id).abort())
+                is PulsarCode.TRANSACTION_NOT_FOUND
             )
             hidden = f"persistent://pulsar/system/{TRANSACTION_TOPICS[0]}"
-            assert await refusal(stranger.open_producer(hidden)) is Code.AUTHORIZATION
+            assert await refusal(stranger.open_producer(hidden)) is PulsarCode.AUTHORIZATION
             assert [(await get(node, path, bearer(x)))[0] for x in ("app", "root")] == [403, 200]
             await own.send(b"x")
             await own.commit()
@@ -328,7 +329,7 @@ async def test_a_cumulative_acknowledgement_does_not_cover_the_inputs_of_an_abor
             await client.expect("close_consumer")
             await client.subscribe(TOPIC)
             assert [(await client.receive())[1] for _ in range(2)] == [[b"a"], [b"b"]]
-            assert await refusal(second.acknowledge(b, type=1)) == Code.TRANSACTION_CONFLICT
+            assert await refusal(second.acknowledge(b, type=1)) == PulsarCode.TRANSACTION_CONFLICT
             assert [(await client.receive())[1] for _ in range(2)] == [[b"a"], [b"b"]]
         await third.acknowledge(b, type=1)
         await third.commit()

@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 
 from broker.features.groups.api import SubscribedTopic
 from broker.features.groups.consumer_protocol import write_assignment
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import commits, groups
 from magnetar.cli.app import app
 from tests.broker.access.guarded import KEY, access, client, prepare
@@ -16,7 +16,7 @@ from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.secured import SALES, logged_in
 from tests.sim.kafka.wire import TIME_MS, batch
 
-RETRIABLE = (Code.NOT_COORDINATOR, Code.NOT_LEADER_OR_FOLLOWER)
+RETRIABLE = (KafkaCode.NOT_COORDINATOR, KafkaCode.NOT_LEADER_OR_FOLLOWER)
 
 
 class Shop:

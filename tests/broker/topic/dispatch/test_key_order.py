@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from broker.topic.dispatch.key_order import KeyOrder
-from broker.topic.dispatch.key_phase import TRANSITIONS, Phase, Step
+from broker.topic.dispatch.key_phase import TRANSITIONS, KeyEvent, Phase
 from broker.topic.dispatch.sticky_slots import slot_of
 
 KEYS = ["a", "a", "b", "c", None]
@@ -266,18 +266,18 @@ class TestKeyOrder(KeyOrderMachine.TestCase):
 
 def test_every_transition_is_possible_and_every_other_is_refused() -> None:
     assert {phase for phase, _ in TRANSITIONS} == set(Phase)
-    assert {step for _, step in TRANSITIONS} == set(Step)
-    impossible = {(phase, step) for phase in Phase for step in Step} - set(TRANSITIONS)
+    assert {step for _, step in TRANSITIONS} == set(KeyEvent)
+    impossible = {(phase, step) for phase in Phase for step in KeyEvent} - set(TRANSITIONS)
     assert impossible == {
-        (Phase.IDLE, Step.LAST_SETTLED),
-        (Phase.IDLE, Step.MOVED_AWAY),
-        (Phase.IDLE, Step.MOVED_BACK),
-        (Phase.IDLE, Step.MOVED_AT_ONCE),
-        (Phase.FLOWING, Step.SENT_TO_ANOTHER),
-        (Phase.FLOWING, Step.MOVED_BACK),
-        (Phase.DRAINING, Step.SENT_TO_OWNER),
-        (Phase.DRAINING, Step.SENT_TO_ANOTHER),
-        (Phase.DRAINING, Step.MOVED_AWAY),
+        (Phase.IDLE, KeyEvent.LAST_SETTLED),
+        (Phase.IDLE, KeyEvent.MOVED_AWAY),
+        (Phase.IDLE, KeyEvent.MOVED_BACK),
+        (Phase.IDLE, KeyEvent.MOVED_AT_ONCE),
+        (Phase.FLOWING, KeyEvent.SENT_TO_ANOTHER),
+        (Phase.FLOWING, KeyEvent.MOVED_BACK),
+        (Phase.DRAINING, KeyEvent.SENT_TO_OWNER),
+        (Phase.DRAINING, KeyEvent.SENT_TO_ANOTHER),
+        (Phase.DRAINING, KeyEvent.MOVED_AWAY),
     }
     for pair in impossible:
         with pytest.raises(KeyError):

@@ -7,7 +7,7 @@ import pytest
 
 from broker.cluster.restored_objects import RestoredObjects
 from broker.service.administration.cluster.view import ClusterView
-from broker.service.doctor.findings import Code
+from broker.service.doctor.findings import FindingCode
 from broker.service.doctor.server_rules import of_servers
 from broker.topic.log.holes import hole_at
 from ledger.offload.cleaner import ADOPTION_TIMEOUT_MS
@@ -81,7 +81,7 @@ async def with_objects(node):
 async def findings(node):
     await node.broker.parts.restored_objects.check()
     servers = await ClusterView(node.broker, node.session, None).servers(0)
-    codes = (Code.OBJECTS_NOT_TAKEN_OVER, Code.LEDGERS_UNCLAIMED)
+    codes = (FindingCode.OBJECTS_NOT_TAKEN_OVER, FindingCode.LEDGERS_UNCLAIMED)
     return [one for one in of_servers(servers) if one.code in codes]
 
 

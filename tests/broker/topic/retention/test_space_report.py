@@ -1,7 +1,7 @@
 """The space report names the reason for which each ledger is kept."""
 
 from broker.api.requests import InitialPosition
-from broker.topic.retention.space_report import LedgerSpace, LedgerUse, Reason, space_report
+from broker.topic.retention.space_report import KeepReason, LedgerSpace, LedgerUse, space_report
 from tenants.policies import TopicPolicies
 from tests.broker.prepared_topics import three_ledgers
 from tests.broker.world import Node, Publisher, Subscriber, position_of, world
@@ -14,7 +14,7 @@ async def ledgers_of(node: Node) -> list[LedgerSpace]:
     return [one for one in report.ledgers if one.use is LedgerUse.MESSAGES]
 
 
-async def holds_of(node: Node) -> list[list[Reason]]:
+async def holds_of(node: Node) -> list[list[KeepReason]]:
     return [[holder.reason for holder in one.held_by] for one in await ledgers_of(node)]
 
 
@@ -37,10 +37,10 @@ async def test_the_subscription_that_holds_a_ledger_is_named() -> None:
         ledgers = await ledgers_of(node)
 
         assert await holds_of(node) == [
-            [Reason.DUE],
-            [Reason.UNCONSUMED],
-            [Reason.UNCONSUMED],
-            [Reason.OPEN, Reason.UNCONSUMED, Reason.UNCONSUMED],
+            [KeepReason.DUE],
+            [KeepReason.UNCONSUMED],
+            [KeepReason.UNCONSUMED],
+            [KeepReason.OPEN, KeepReason.UNCONSUMED, KeepReason.UNCONSUMED],
         ]
         assert [(one.subscription, one.ordinal) for one in ledgers[1].held_by] == [("slow", 1)]
         assert [one.first_ordinal for one in ledgers] == [0, 1, 2, 3]
@@ -52,24 +52,24 @@ async def test_retention_and_the_lack_of_subscriptions_are_reported() -> None:
     async with world() as made:
         node, _ = await three_ledgers(made, TopicPolicies())
         await checkpointed(node)
-        assert await holds_of(node) == [[Reason.NO_SUBSCRIPTION]] * 3
+        assert await holds_of(node) == [[KeepReason.NO_SUBSCRIPTION]] * 3
         topic = await node.topic()
 
         topic.follow(TopicPolicies(retention_minutes=10), topic.log.managed.policy)
-        assert await holds_of(node) == [[Reason.RETENTION_TIME]] * 3
+        assert await holds_of(node) == [[KeepReason.RETENTION_TIME]] * 3
         ledger = (await ledgers_of(node))[0]
         assert ledger.held_by[0].until_ms == ledger.last_append_ms + 10 * 60_000
 
         topic.follow(TopicPolicies(retention_minutes=-1), topic.log.managed.policy)
-        assert await holds_of(node) == [[Reason.RETENTION_FOR_EVER]] * 3
+        assert await holds_of(node) == [[KeepReason.RETENTION_FOR_EVER]] * 3
         size = ledger.size_bytes
 
         policies = TopicPolicies(retention_minutes=-1, retention_bytes=2 * size)
         topic.follow(policies, topic.log.managed.policy)
         assert await holds_of(node) == [
-            [Reason.DUE],
-            [Reason.RETENTION_FOR_EVER],
-            [Reason.RETENTION_FOR_EVER],
+            [KeepReason.DUE],
+            [KeepReason.RETENTION_FOR_EVER],
+            [KeepReason.RETENTION_FOR_EVER],
         ]
 
 
@@ -78,11 +78,11 @@ async def test_a_checkpoint_that_is_due_is_reported() -> None:
         node, _ = await three_ledgers(made, TopicPolicies(retention_minutes=10))
         node.clock.wall_offset_ms = 11 * 60_000
         holds = await holds_of(node)
-        assert holds[-1] == [Reason.CHECKPOINT]
+        assert holds[-1] == [KeepReason.CHECKPOINT]
 
         await checkpointed(node)
 
-        assert await holds_of(node) == [[Reason.DUE]] * 3
+        assert await holds_of(node) == [[KeepReason.DUE]] * 3
 
 
 async def test_state_is_reported_beside_messages() -> None:
@@ -94,5 +94,5 @@ async def test_state_is_reported_beside_messages() -> None:
         report = await space_report(await node.topic())
 
         (state,) = (one for one in report.ledgers if one.use is LedgerUse.STATE)
-        assert state.size_bytes > 0 and [one.reason for one in state.held_by] == [Reason.IN_USE]
+        assert state.size_bytes > 0 and [one.reason for one in state.held_by] == [KeepReason.IN_USE]
         assert report.size_bytes > state.size_bytes

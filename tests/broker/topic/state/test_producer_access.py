@@ -10,8 +10,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from broker.api.requests import AccessMode
 from broker.topic.state.producer_access import (
     DECISIONS,
+    AccessDecision,
     AccessState,
-    Decision,
     ProducerAccess,
     ProducerGrant,
     RequestKind,
@@ -55,7 +55,7 @@ def test_only_what_fences_puts_anybody_out() -> None:
     winner = ProducerGrant("f", FENCING)
     out = access.enter(winner)
 
-    assert out.decision is Decision.GRANTED and set(out.fenced) == {*shared, waiting}
+    assert out.decision is AccessDecision.GRANTED and set(out.fenced) == {*shared, waiting}
     assert all(isinstance(one.fenced, ProducerFenced) for one in out.fenced)
     assert access.holder is winner and winner.topic_epoch == 1 and not access.waiting
 
@@ -119,9 +119,9 @@ def test_after_a_change_of_owner_the_exclusive_one_is_expected(mode: AccessMode)
     with pytest.raises(ProducerBusy, match="may still reconnect"):
         access.enter(ProducerGrant("x", mode))
     waiting = ProducerGrant("w", WAIT)
-    assert access.enter(waiting).decision is Decision.QUEUED
+    assert access.enter(waiting).decision is AccessDecision.QUEUED
     back = ProducerGrant("e", EXCLUSIVE, first.topic_epoch)
-    assert access.enter(back).decision is Decision.REGAINED
+    assert access.enter(back).decision is AccessDecision.REGAINED
     assert access.leave(back, permanently=True) is waiting and waiting.topic_epoch == 2
 
 
@@ -185,14 +185,14 @@ class AccessMachine(RuleBasedStateMachine):
             assert mode is not FENCING
             return
         match found.decision:
-            case Decision.GRANTED:
+            case AccessDecision.GRANTED:
                 assert set(found.fenced) == self.inside | set(self.queue)
                 assert not found.fenced or mode is FENCING
                 self.inside, self.queue = set(), []
                 self._granted(grant)
-            case Decision.QUEUED:
+            case AccessDecision.QUEUED:
                 self.queue.append(grant)
-            case Decision.ADMITTED:
+            case AccessDecision.ADMITTED:
                 assert all(one.mode is SHARED for one in self.inside)
                 self.inside.add(grant)
                 self.others_came += 1
@@ -208,7 +208,7 @@ class AccessMachine(RuleBasedStateMachine):
             found = self.access.enter(again)
         except ProducerFenced:
             return
-        assert found.decision is Decision.REGAINED
+        assert found.decision is AccessDecision.REGAINED
         assert again.topic_epoch == self.epochs[-1]
         assert self.told[again.name, again.topic_epoch] == self.others_came, "nobody in between"
         assert self.inside == set(found.fenced)

@@ -11,8 +11,8 @@ from broker.features.groups.api import (
     AssignedMember,
     ClassicProtocols,
     Commit,
+    CommitSource,
     MemberInfo,
-    Source,
     SubscribedTopic,
     Wanted,
 )
@@ -37,7 +37,6 @@ from broker.topic.state import transaction_records as transactions
 from broker.topic.state.cursor import FULL_CHUNK
 from broker.topic.state.encrypted_batches import PartlyAcknowledged
 from broker.topic.state.origin_map import OriginLedger, OriginRun
-from broker.topic.state.passed import Cause, MessagesPassed
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.recipients import MessagesAddressed
 from broker.topic.state.replication_records import (
@@ -51,7 +50,7 @@ from broker.topic.state.replication_records import (
     OriginsForgotten,
     PeerCheck,
     PeerCursor,
-    Received,
+    ReceivedFromPeers,
     RunsAdded,
     RunsLost,
     ScheduleCompared,
@@ -59,6 +58,7 @@ from broker.topic.state.replication_records import (
     TopicPosition,
     ValuesCompared,
 )
+from broker.topic.state.skip_history import Cause, MessagesPassed
 from broker.topic.state.state_records import (
     Acknowledged,
     Checkpoint,
@@ -102,7 +102,7 @@ MQTT_CHANGES = [
     mqtt.Sent(1, 65_535),
     mqtt.Released(1, 2),
     mqtt.Acknowledged(1, 3),
-    mqtt.Received(1, 4, True),
+    mqtt.PacketReceived(1, 4, True),
     mqtt.Lagging(1, True, 9),
     mqtt.Unsubscribed(1, "a/#"),
     mqtt.Ended(1),
@@ -194,7 +194,7 @@ RECORDS: dict[str, StateRecord] = {
         ((0, 2**90),),
         PeerCheck(2, 1_700_000_000_000, ((EAST, 12),), 4, 9, ("north/5",)),
     ),
-    "received": Received(((EAST, 300),), (("east", 1_700_000_000_123),)),
+    "received": ReceivedFromPeers(((EAST, 300),), (("east", 1_700_000_000_123),)),
     "peer_cursor": PeerCursor(
         "west", TopicPosition(9, Position(4, 2), 7), False, 1, 3, ((0, 2**90),)
     ),
@@ -294,7 +294,7 @@ RECORDS: dict[str, StateRecord] = {
     "group_advanced": GroupAdvanced("\x1eg", 1 << 40, ((1 << 30, 0b101),), True),
     "positioned_with_source": groups.GroupPositioned("g", 300, 7, 5, True),
     "committed_with_source": groups.OffsetsCommitted(
-        "g", (Commit("t", 5, 300, "é", 7, 9, 6, Source.CLIENT_AFTER_PEER), Commit("u", 5, -1))
+        "g", (Commit("t", 5, 300, "é", 7, 9, 6, CommitSource.CLIENT_AFTER_PEER), Commit("u", 5, -1))
     ),
     "messages_passed": MessagesPassed("größe", tuple((x << 20, x + 1 << 20, x) for x in Cause)),
     "group_passed": groups.GroupPassed("g", ((0, 3, Cause.FIRST_COMMIT), (9, 300, Cause.RESET))),

@@ -5,7 +5,7 @@ import struct
 from collections import defaultdict
 from dataclasses import dataclass, field
 
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import groups as messages
 from broker.protocols.kafka.messages.transactions import DescribeTransactionsRequest
 from tests.differential.kafka.steps.registry import action
@@ -66,9 +66,9 @@ async def _joined(send, member: Member, version=None) -> messages.JoinGroupRespo
     for _ in range(2):
         member.join.member_id = member.id
         response = await send(member.join, version)
-        if response.error in (Code.NONE, Code.MEMBER_ID_REQUIRED):
+        if response.error in (KafkaCode.NONE, KafkaCode.MEMBER_ID_REQUIRED):
             member.id = response.member_id
-        if response.error != Code.MEMBER_ID_REQUIRED:
+        if response.error != KafkaCode.MEMBER_ID_REQUIRED:
             break
     return response
 

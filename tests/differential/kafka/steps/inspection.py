@@ -48,9 +48,9 @@ async def describe_cluster(session, with_operations=False, endpoint_type=1, vers
 )
 async def describe_partitions(session, names, max_partitions=2_000, cursor=None):
     request = cluster.DescribeTopicPartitionsRequest(
-        [cluster.NamedTopic(session.name(one)) for one in names],
+        [cluster.TopicToDescribe(session.name(one)) for one in names],
         max_partitions,
-        cursor and cluster.Cursor(session.name(cursor[0]), cursor[1]),
+        cursor and cluster.PartitionCursor(session.name(cursor[0]), cursor[1]),
     )
     response = await session.call(request)
     response.topics = [one for one in response.topics if session.is_own(one.name)]

@@ -4,7 +4,7 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from zlib import crc32
 
-from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.errors import KafkaCode
 from broker.protocols.kafka.messages import cluster, groups, topics
 from broker.protocols.kafka.messages import shares as messages
 from tests.differential.kafka.session import code_name
@@ -217,7 +217,7 @@ async def share_leave(session, member):
     """Close the session, which releases the member's records, and leave the group."""
     if not (known := (await _group(session)).members.pop(member, None)):
         return "no member"
-    closed = await known.close_session() if known.session_epoch else Code.NONE
+    closed = await known.close_session() if known.session_epoch else KafkaCode.NONE
     session.state(Group).locked.pop(known.name, None)
     return {"closed": code_name(closed), "left": session.seen(await known.leave())}
 
@@ -283,7 +283,7 @@ async def alter_share_offsets(session, offset, topic=TOPIC):
 
 @action(lambda chance: {"topic": chance.usually(TOPIC, "t1", "missing")})
 async def delete_share_offsets(session, topic):
-    named = [messages.NamedTopic(session.name(topic))]
+    named = [messages.TopicOfShareOffsets(session.name(topic))]
     response = await session.call(messages.DeleteOffsetsRequest(session.name(GROUP), named))
     session.state(Group).note_reset(response.error)
     return session.seen(response)

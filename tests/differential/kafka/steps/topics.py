@@ -49,7 +49,9 @@ async def create_topic(
 async def delete_topic(session, topic, by_id=False, version=None):
     name = session.name(topic)
     named = (
-        topics.NamedTopic(None, await session.topic_id(topic)) if by_id else topics.NamedTopic(name)
+        topics.TopicToDelete(None, await session.topic_id(topic))
+        if by_id
+        else topics.TopicToDelete(name)
     )
     response = await session.change(
         topics.DeleteTopicsRequest([named], [name], TIMEOUT_MS), version

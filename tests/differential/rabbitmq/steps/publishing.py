@@ -1,8 +1,8 @@
 """Publishes single messages, bursts and transactions."""
 
 from broker.features.queues.routing.message import (
+    BasicProperty,
     Message,
-    Property,
     join_properties,
     properties_of,
 )
@@ -15,11 +15,11 @@ ODD_PROPERTIES = ({"expiration": "soon"}, {"expiration": "-1"}, {"user_id": "oth
 
 
 def message_of(exchange, key, body, headers=None, size=0, **properties):
-    fields = {Property.DELIVERY_MODE: b"\2"}
+    fields = {BasicProperty.DELIVERY_MODE: b"\2"}
     for name, one in properties.items():
-        fields[Property[name.upper()]] = one.encode() if isinstance(one, str) else bytes([one])
+        fields[BasicProperty[name.upper()]] = one.encode() if isinstance(one, str) else bytes([one])
     if headers:
-        fields[Property.HEADERS] = encode_table(headers)
+        fields[BasicProperty.HEADERS] = encode_table(headers)
     content = body.encode().ljust(size, b"\0")
     unchecked = properties_of({})._replace(encoded=join_properties(fields))
     return Message(exchange, key, unchecked, content)

@@ -10,7 +10,7 @@ from broker.features.queues.routing.table import decode_table
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Binding, MatchType
 from broker.protocols.http.console.listing import Listing
-from broker.protocols.http.console.page import Action, Call, Done, Question, Values, url
+from broker.protocols.http.console.page import Action, Done, PageCall, Question, Values, url
 from broker.protocols.http.console.pages.topology_drawing import drawing_of
 from broker.service.administration import operations as ops
 from broker.service.administration.paging import Key
@@ -34,7 +34,7 @@ class BindingRow(NamedTuple):
 
 
 def binding_values(
-    call: Call,
+    call: PageCall,
     topology: Topology,
     bindings: Iterable[Binding],
     exchanges: Collection[str] = (),
@@ -75,24 +75,24 @@ def on_exchange(fields: Mapping[str, str]) -> Resource:
     return routing_resource(fields.get("namespace", ""), fields.get("exchange", ""), None)
 
 
-def _wanted(call: Call) -> BindingInfo:
+def _wanted(call: PageCall) -> BindingInfo:
     names = call.verbatim("exchange"), call.verbatim("destination"), call.verbatim("key")
     return BindingInfo(*names, table_of(call.text("arguments")), call.text("kind") == "exchange")
 
 
-def _back(call: Call, binding: BindingInfo) -> str:
+def _back(call: PageCall, binding: BindingInfo) -> str:
     if call.text("back") == "queue":
         return url("queue", namespace=call.namespace, name=binding.destination)
     return url("exchange", namespace=call.namespace, name=binding.exchange)
 
 
-async def _bind(call: Call) -> Done:
+async def _bind(call: PageCall) -> Done:
     wanted = _wanted(call)
     await call.administration.exchanges.bind(call.namespace, wanted)
     return Done(_back(call, wanted), f"Bound {wanted.destination} to {wanted.exchange}.")
 
 
-async def _existing(call: Call) -> tuple[BindingInfo, bool]:
+async def _existing(call: PageCall) -> tuple[BindingInfo, bool]:
     """Return the binding to remove, and whether its exchange is deleted with it."""
     wanted = _wanted(call)
     topology = await call.broker.exchanges.stored_topology(call.principal, call.namespace)
@@ -105,7 +105,7 @@ async def _existing(call: Call) -> tuple[BindingInfo, bool]:
     raise ResourceNotFound("this binding does not exist any more; reload the page")
 
 
-async def _ask_to_unbind(call: Call) -> Question:
+async def _ask_to_unbind(call: PageCall) -> Question:
     found, is_last = await _existing(call)
     await call.administration.exchanges.unbind(call.namespace, found, dry_run=True)
     return Question(
@@ -116,7 +116,7 @@ async def _ask_to_unbind(call: Call) -> Question:
     )
 
 
-async def _unbind(call: Call) -> Done:
+async def _unbind(call: PageCall) -> Done:
     found, is_last = await _existing(call)
     await call.administration.exchanges.unbind(call.namespace, found)
     is_gone = is_last and call.text("back") != "queue"

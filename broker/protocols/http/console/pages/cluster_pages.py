@@ -7,12 +7,20 @@ from typing import Final, NamedTuple
 
 from broker.protocols.http.console.charts import MINUTES, charts_of
 from broker.protocols.http.console.listing import Listing
-from broker.protocols.http.console.page import Action, Call, Done, Page, Question, Values, url
+from broker.protocols.http.console.page import (
+    Action,
+    ConsolePage,
+    Done,
+    PageCall,
+    Question,
+    Values,
+    url,
+)
 from broker.service.administration import operations as ops
 from broker.service.administration.cluster.view import ClusterHistory, ClusterUsage
 from broker.service.administration.other_brokers import BRIEF_TIMEOUT_S
 from broker.service.administration.topics.merging import sum_of_links
-from broker.service.doctor.findings import NOTE, Code, counted
+from broker.service.doctor.findings import NOTE, FindingCode, counted
 from broker.service.doctor.server_rules import Servers, repair_outlook
 from broker.service.monitoring.history import BrokerSample
 from magnetar.admin.inspection_values import Finding
@@ -44,16 +52,16 @@ class BookieRow(NamedTuple):
     """For a bookie that is down, its last address, if that is known."""
 
 
-async def _history(call: Call) -> ClusterHistory | None:
+async def _history(call: PageCall) -> ClusterHistory | None:
     return await call.administration.cluster.history() if await call.may(ops.SEEING_STATE) else None
 
 
-async def _usage_and_findings(call: Call) -> tuple[ClusterUsage, list[Finding]]:
+async def _usage_and_findings(call: PageCall) -> tuple[ClusterUsage, list[Finding]]:
     usage = await call.administration.cluster.usage()
     return usage, await call.administration.diagnosis.findings("", CENSUS_WAIT_S, usage)
 
 
-async def _overview(call: Call) -> Values:
+async def _overview(call: PageCall) -> Values:
     (usage, findings), history, servers = await asyncio.gather(
         _usage_and_findings(call), _history(call), _readable_servers(call)
     )
@@ -76,7 +84,7 @@ async def _overview(call: Call) -> Values:
             FINDINGS_PER_PAGE,
         ),
         "has_only_notes": all(one.severity == NOTE for one in findings),
-        "is_partial": any(one.code == Code.NOT_CHECKED for one in findings),
+        "is_partial": any(one.code == FindingCode.NOT_CHECKED for one in findings),
         "usage": usage,
         "servers": await _server_summary(call, servers, history),
         "largest": heapq.nlargest(LARGEST_BACKLOGS, behind, lambda one: one.total_backlog_messages),
@@ -85,7 +93,7 @@ async def _overview(call: Call) -> Values:
     }
 
 
-async def _readable_servers(call: Call) -> Servers | None:
+async def _readable_servers(call: PageCall) -> Servers | None:
     """Return None while the metadata store does not respond."""
     if call.administration.cluster.is_metadata_connected:
         with suppress(MetadataError, TimeoutError):
@@ -95,7 +103,7 @@ async def _readable_servers(call: Call) -> Servers | None:
 
 
 async def _server_summary(
-    call: Call, servers: Servers | None, history: ClusterHistory | None
+    call: PageCall, servers: Servers | None, history: ClusterHistory | None
 ) -> Values | None:
     """Return the overview's servers. Those with a problem come first, because a list may be cut."""
     if not await call.may(ops.ANY_ROLE):
@@ -112,7 +120,7 @@ async def _server_summary(
     }
 
 
-def _broker_rows(call: Call, history: ClusterHistory | None) -> list[BrokerRow]:
+def _broker_rows(call: PageCall, history: ClusterHistory | None) -> list[BrokerRow]:
     registered = call.broker.directory.all()
     leader, brokers = leader_of(registered), []
     for one in registered:
@@ -143,7 +151,7 @@ def _bookie_rows(servers: Servers) -> list[BookieRow]:
     return bookies
 
 
-async def _servers(call: Call) -> Values:
+async def _servers(call: PageCall) -> Values:
     servers, history = await asyncio.gather(
         call.administration.cluster.servers(CENSUS_WAIT_S), _history(call)
     )
@@ -166,7 +174,7 @@ async def _servers(call: Call) -> Values:
     }
 
 
-async def _replication(call: Call) -> Values:
+async def _replication(call: PageCall) -> Values:
     usage = await call.administration.cluster.usage()
     clusters = await call.administration.clusters.list()
     links = [
@@ -202,7 +210,7 @@ def _to_peer(peer: str, links: tuple[ReplicationStats, ...]) -> ReplicationStats
     return sum_of_links(peer, own) if own else ReplicationStats(peer)
 
 
-async def _ask_to_drain(call: Call) -> Question:
+async def _ask_to_drain(call: PageCall) -> Question:
     name = call.text("broker")
     load = await call.administration.members.load(name)
     return Question(
@@ -213,32 +221,32 @@ async def _ask_to_drain(call: Call) -> Question:
     )
 
 
-async def _drain(call: Call) -> Done:
+async def _drain(call: PageCall) -> Done:
     name = call.text("broker")
     left = await call.administration.members.drain(name)
     return Done(url("servers"), f"{name} is draining, with {counted(left, 'topic')} left.")
 
 
-async def _resume(call: Call) -> Done:
+async def _resume(call: PageCall) -> Done:
     name = call.text("broker")
     await call.administration.members.drain(name, resume=True)
     return Done(url("servers"), f"{name} takes topics again.")
 
 
-async def _start_backup(call: Call) -> Done:
+async def _start_backup(call: PageCall) -> Done:
     run = await call.administration.backups.start()
     return Done(url("servers"), f"Backup {run.backup_id} has begun.")
 
 
-async def _cancel_backup(call: Call) -> Done:
+async def _cancel_backup(call: PageCall) -> Done:
     run = await call.administration.backups.cancel(call.text("id"))
     return Done(url("servers"), f"Backup {run.backup_id} is being cancelled.")
 
 
 PAGES: Final = (
-    Page("", ops.ClusterView.usage, _overview),
-    Page("servers", ops.ClusterView.servers, _servers),
-    Page("replication", ops.Clusters.list, _replication),
+    ConsolePage("", ops.ClusterView.usage, _overview),
+    ConsolePage("servers", ops.ClusterView.servers, _servers),
+    ConsolePage("replication", ops.Clusters.list, _replication),
 )
 ACTIONS: Final = (
     Action("drain-broker", ops.Members.drain, _drain, ask=_ask_to_drain),

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from broker.access.rules import Resource, namespace_resource
 from broker.protocols.http.console.addresses import outside_addresses, read_published
-from broker.protocols.http.console.page import Action, Call, Page, Values
+from broker.protocols.http.console.page import Action, ConsolePage, PageCall, Values
 from broker.service.administration import operations as ops
 from magnetar.errors import ResourceNotFound
 from magnetar.runtime.network import Address
@@ -80,7 +80,7 @@ def _endpoints(brokers: tuple[BrokerRegistration, ...], protocol: str) -> dict[A
     return found
 
 
-async def _own_namespaces(call: Call) -> list[str]:
+async def _own_namespaces(call: PageCall) -> list[str]:
     """Return some of the namespaces that the caller administers, or else has a right in."""
     api, principal = call.administration.tenants, call.principal
     tenants = [principal.tenant] if principal.tenant else await api.list_tenants()
@@ -94,19 +94,19 @@ async def _own_namespaces(call: Call) -> list[str]:
     return found[:MAX_SUGGESTED_NAMESPACES]
 
 
-async def _best_namespace(call: Call, suggested: list[str]) -> str:
+async def _best_namespace(call: PageCall, suggested: list[str]) -> str:
     for namespace in (DEFAULT, *suggested):
         if await _may_run(call, namespace):
             return namespace
     return suggested[0] if suggested else DEFAULT
 
 
-async def _may_run(call: Call, namespace: str) -> bool:
+async def _may_run(call: PageCall, namespace: str) -> bool:
     resource = namespace_resource(namespace)
     return await call.may(ops.PUBLISHING, resource) and await call.may(ops.CONSUMING, resource)
 
 
-async def _is_missing(call: Call, namespace: str) -> bool:
+async def _is_missing(call: PageCall, namespace: str) -> bool:
     """Return whether a namespace does not exist. Only its administrators are told."""
     resource = namespace_resource(namespace)
     if await call.may(ops.Tenants.get_namespace, resource):
@@ -117,7 +117,7 @@ async def _is_missing(call: Call, namespace: str) -> bool:
     return False
 
 
-async def _connect(call: Call) -> Values:
+async def _connect(call: PageCall) -> Values:
     family = FAMILIES.get(call.text("client"), FAMILIES["sdk"])
     suggested = await _own_namespaces(call)
     namespace = call.text("namespace") or await _best_namespace(call, suggested)
@@ -147,5 +147,5 @@ async def _connect(call: Call) -> Values:
     }
 
 
-PAGES: Final = (Page("connect", ops.ANY_ROLE, _connect),)
+PAGES: Final = (ConsolePage("connect", ops.ANY_ROLE, _connect),)
 ACTIONS: Final[tuple[Action, ...]] = ()

@@ -12,9 +12,9 @@ from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     TENANT,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Question,
     Values,
     url,
@@ -35,7 +35,7 @@ from metadata.brokers import AMQP, GRPC, ROCKETMQ
 REFUSALS_PER_PAGE: Final = 10
 
 
-async def connection_listing(call: Call, wanted: ConnectionFilter) -> Listing[ConnectionInfo]:
+async def connection_listing(call: PageCall, wanted: ConnectionFilter) -> Listing[ConnectionInfo]:
     """List connections. The caller must have authorized the filter's tenant."""
 
     async def fetch(page: PageRequest) -> tuple[Sequence[ConnectionInfo], PageInfo]:
@@ -45,7 +45,9 @@ async def connection_listing(call: Call, wanted: ConnectionFilter) -> Listing[Co
     return await Listing.fetched("connections", fetch, call.query, COLUMNS, "-since")
 
 
-async def producer_listing(call: Call, stats: TopicStats, page_rows: int) -> Listing[ProducerStats]:
+async def producer_listing(
+    call: PageCall, stats: TopicStats, page_rows: int
+) -> Listing[ProducerStats]:
     """List a topic's producers, with a row for each connection that shares one of the broker."""
     shared = (await call.administration.connections.with_publishers(stats)).publishers
     rows = {(one.name, one.client): one for one in stats.producers}
@@ -80,7 +82,7 @@ def _protocol(producer: ProducerStats) -> str:
 
 
 async def refusal_listing(
-    call: Call, tenant: str, is_wanted: Callable[[Refusal], bool]
+    call: PageCall, tenant: str, is_wanted: Callable[[Refusal], bool]
 ) -> Listing[Refusal]:
     """List the latest refusals that concern a tenant, or all."""
     await call.permit(ops.Access.known_refusals, Resource(tenant))
@@ -97,7 +99,7 @@ async def refusal_listing(
     return listing
 
 
-async def _connections(call: Call) -> Values:
+async def _connections(call: PageCall) -> Values:
     scope = await choose_tenant(
         call, ops.ClientConnections.list, call.text("topic").rpartition("://")[2].partition("/")[0]
     )
@@ -115,7 +117,7 @@ async def _connections(call: Call) -> Values:
     }
 
 
-async def _connection(call: Call) -> Values:
+async def _connection(call: PageCall) -> Values:
     scope = await choose_tenant(call, ops.ClientConnections.get)
     is_open = scope.tenant and not call.resource.tenant
     for tenant in scope.choices if is_open else [scope.tenant]:
@@ -125,7 +127,7 @@ async def _connection(call: Call) -> Values:
     return {"tenant": scope.tenant, "one": None}
 
 
-async def _ask_to_close(call: Call) -> Question:
+async def _ask_to_close(call: PageCall) -> Question:
     one = await call.administration.connections.get(call.resource.tenant, call.text("name"))
     return Question(
         f"Close the connection from {one.address}?",
@@ -136,15 +138,15 @@ async def _ask_to_close(call: Call) -> Question:
     )
 
 
-async def _close(call: Call) -> Done:
+async def _close(call: PageCall) -> Done:
     tenant, name = call.resource.tenant, call.text("name")
     await call.administration.connections.close(tenant, name)
     return Done(url("connections", tenant=tenant), f"Closed the connection {name}.")
 
 
 PAGES: Final = (
-    Page("connections", ops.ANY_ROLE, _connections, TENANT, is_scope_optional=True),
-    Page("connection", ops.ANY_ROLE, _connection, TENANT, is_scope_optional=True),
+    ConsolePage("connections", ops.ANY_ROLE, _connections, TENANT, is_scope_optional=True),
+    ConsolePage("connection", ops.ANY_ROLE, _connection, TENANT, is_scope_optional=True),
 )
 ACTIONS: Final = (
     Action(

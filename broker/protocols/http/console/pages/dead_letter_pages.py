@@ -10,9 +10,9 @@ from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     TOPIC,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Question,
     Values,
     url,
@@ -61,7 +61,7 @@ class Letter(NamedTuple):
     offset: int | None
 
 
-async def _topics(call: Call) -> Values:
+async def _topics(call: PageCall) -> Values:
     usage = await call.administration.cluster.usage()
     topics = (one for one in usage.topics if one.dead_letters)
     return {
@@ -73,7 +73,7 @@ async def _topics(call: Call) -> Values:
 
 
 async def _queues(
-    call: Call, topics: Sequence[TopicUsage], source: str | None = None
+    call: PageCall, topics: Sequence[TopicUsage], source: str | None = None
 ) -> Listing[DeadLetterQueue]:
     """List the dead-letter queues of all queues, or of the queue `source` if that is not empty."""
     rows: list[DeadLetterQueue] = []
@@ -93,7 +93,7 @@ async def _queues(
     return listing
 
 
-async def _of_former_subscriptions(call: Call, others: Iterable[str]) -> set[str]:
+async def _of_former_subscriptions(call: PageCall, others: Iterable[str]) -> set[str]:
     """Return the dead-letter topics whose oldest letters are from the topic of the request."""
     namespace = f"persistent://{call.namespace}/"
     usual = namespace + TopicName.parse(call.topic).local
@@ -110,7 +110,7 @@ async def _of_former_subscriptions(call: Call, others: Iterable[str]) -> set[str
     return found
 
 
-async def _oldest(call: Call) -> tuple[list[Letter], int]:
+async def _oldest(call: PageCall) -> tuple[list[Letter], int]:
     """Return the oldest dead letters that wait for a redrive, and the number of all that wait."""
     subscriptions = call.administration.subscriptions
     total = (await subscriptions.stats(call.topic, REDRIVE)).backlog_messages
@@ -129,7 +129,7 @@ async def _oldest(call: Call) -> tuple[list[Letter], int]:
     return letters, total
 
 
-async def _dead_letters(call: Call) -> Values:
+async def _dead_letters(call: PageCall) -> Values:
     with suppress(SubscriptionNotFound):
         letters, total = await _oldest(call)
         reasons = grouped(one.failure.reason for one in letters)
@@ -161,13 +161,13 @@ async def _dead_letters(call: Call) -> Values:
     }
 
 
-def _selected(call: Call) -> dict[str, str]:
+def _selected(call: PageCall) -> dict[str, str]:
     """Return the properties that the dead letters to move must have."""
     selected = {name: call.query[key] for key, name in _SELECTORS.items() if key in call.query}
     return selected | ({dead_letter.REASON: ""} if "no-reason" in call.query else {})
 
 
-def _filter(call: Call) -> MessageFilter | None:
+def _filter(call: PageCall) -> MessageFilter | None:
     conditions = [f"{name} = {_literal(value)}" for name, value in _selected(call).items()]
     if "like" in call.query:
         pattern = _literal(call.query["like"])
@@ -179,7 +179,7 @@ def _literal(text: str) -> str:
     return "'{}'".format(text.replace("'", "''"))
 
 
-async def _ask_to_redrive(call: Call) -> Question:
+async def _ask_to_redrive(call: PageCall) -> Question:
     _filter(call)  # an invalid pattern is refused before the question
     (letters, total), selected = await _oldest(call), _selected(call)
     like = LikePattern(call.query.get("like", "%"), ESCAPE)
@@ -203,7 +203,7 @@ async def _ask_to_redrive(call: Call) -> Question:
     )
 
 
-async def _redrive(call: Call) -> Done:
+async def _redrive(call: PageCall) -> Done:
     limit = call.number("limit", 0, MAX_REDRIVEN) or MAX_REDRIVEN
     request = RedriveRequest(call.topic, REDRIVE, "", _filter(call), limit, STALL_TIMEOUT_S)
     done = await call.administration.dead_letters.redrive(request)
@@ -217,8 +217,8 @@ async def _redrive(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("dead-letter-topics", ops.ClusterView.usage, _topics),
-    Page("dead-letters", ops.Subscriptions.peek, _dead_letters, TOPIC, subscription=REDRIVE),
+    ConsolePage("dead-letter-topics", ops.ClusterView.usage, _topics),
+    ConsolePage("dead-letters", ops.Subscriptions.peek, _dead_letters, TOPIC, subscription=REDRIVE),
 )
 ACTIONS: Final = (
     Action(

@@ -8,9 +8,9 @@ from broker.protocols.http.console import formats
 from broker.protocols.http.console.page import (
     TOPIC,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Question,
     Values,
     url,
@@ -32,13 +32,13 @@ _TOO_LATE: Final = {
 }
 
 
-async def _topics(call: Call) -> Values:
+async def _topics(call: PageCall) -> Values:
     usage = await call.administration.cluster.usage()
     topics = (one for one in usage.topics if one.scheduled_messages)
     return {"usage": usage, "topics": topic_listing(call, topics, "-delayed")}
 
 
-async def _delayed(call: Call) -> Values:
+async def _delayed(call: PageCall) -> Values:
     schedule, now_ms = call.administration.schedule, call.broker.clock.wall_ms()
     values: Values = {"total": await schedule.count(call.topic), "problem": ""}
     try:
@@ -58,14 +58,14 @@ async def _delayed(call: Call) -> Values:
     return values | {"found": found, "stored": dict(zip(shown, stored, strict=True))}
 
 
-async def _with_payload(call: Call, one: ScheduledMessage) -> StoredMessage | None:
+async def _with_payload(call: PageCall, one: ScheduledMessage) -> StoredMessage | None:
     if one.data_bytes <= MAX_SHOWN_BYTES:
         with suppress(MagnetarError):  # it can still be moved or cancelled
             return (await call.administration.trace.of(call.topic, one.scheduled_id)).message
     return None
 
 
-async def _ask_to_cancel(call: Call) -> Question:
+async def _ask_to_cancel(call: PageCall) -> Question:
     return Question(
         "Cancel this delayed message?",
         f"1 message, {ScheduledId.parse(call.text('id'))}, will never be delivered.",
@@ -73,7 +73,7 @@ async def _ask_to_cancel(call: Call) -> Question:
     )
 
 
-async def _cancel(call: Call) -> Done:
+async def _cancel(call: PageCall) -> Done:
     scheduled_id = ScheduledId.parse(call.text("id"))
     outcome = await call.administration.schedule.cancel(call.topic, scheduled_id)
     if outcome is not ScheduleOutcome.CANCELLED:
@@ -81,7 +81,7 @@ async def _cancel(call: Call) -> Done:
     return Done(url("delayed", topic=call.topic), f"Cancelled {scheduled_id}.")
 
 
-async def ask_if_due_is_past(call: Call) -> Question | None:
+async def ask_if_due_is_past(call: PageCall) -> Question | None:
     """Ask before a form's delivery time that has passed, which is usually a typing mistake."""
     now_ms = call.broker.clock.wall_ms()
     due_ms = formats.parse_time(call.text("due"), now_ms, ahead=True)
@@ -94,7 +94,7 @@ async def ask_if_due_is_past(call: Call) -> Question | None:
     )
 
 
-async def _move(call: Call) -> Done:
+async def _move(call: PageCall) -> Done:
     scheduled_id = ScheduledId.parse(call.text("id"))
     due_ms = formats.parse_time(call.text("due"), call.broker.clock.wall_ms(), ahead=True)
     if not due_ms:
@@ -109,10 +109,10 @@ async def _move(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("delayed-topics", ops.ClusterView.usage, _topics),
-    Page("delayed", ops.Schedule.list, _delayed, TOPIC),
+    ConsolePage("delayed-topics", ops.ClusterView.usage, _topics),
+    ConsolePage("delayed", ops.RoutedSchedule.list, _delayed, TOPIC),
 )
 ACTIONS: Final = (
-    Action("cancel-delayed", ops.Schedule.cancel, _cancel, TOPIC, _ask_to_cancel),
-    Action("move-delayed", ops.Schedule.move, _move, TOPIC, ask_if_due_is_past),
+    Action("cancel-delayed", ops.RoutedSchedule.cancel, _cancel, TOPIC, _ask_to_cancel),
+    Action("move-delayed", ops.RoutedSchedule.move, _move, TOPIC, ask_if_due_is_past),
 )

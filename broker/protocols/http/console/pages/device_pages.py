@@ -8,9 +8,9 @@ from broker.protocols.http.console.listing import PAGE_ROWS, Listing
 from broker.protocols.http.console.page import (
     TOPIC,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Question,
     Values,
     url,
@@ -31,12 +31,12 @@ from magnetar.topic import TopicName
 from metadata.brokers import MQTT
 
 
-def _name(call: Call) -> str:
+def _name(call: PageCall) -> str:
     """Return the client id or the MQTT topic. It may begin or end with a space."""
     return call.query.get("name", "")
 
 
-async def _devices(call: Call) -> Values:
+async def _devices(call: PageCall) -> Values:
     values: Values = {}
 
     async def fetch(page: PageRequest) -> tuple[Sequence[DeviceSummary], PageInfo]:
@@ -49,7 +49,7 @@ async def _devices(call: Call) -> Values:
     return values | {"devices": devices}
 
 
-async def _device(call: Call) -> Values:
+async def _device(call: PageCall) -> Values:
     topics = [call.topic] if call.topic else await _topics_of_client(call)
     values: Values = {"name": _name(call), "topics": topics, "device": None, "problem": ""}
     if len(topics) > 1:
@@ -74,7 +74,7 @@ async def _device(call: Call) -> Values:
     }
 
 
-async def _refusals(call: Call, device: DeviceSummary, tenant: str) -> Listing[Refusal] | None:
+async def _refusals(call: PageCall, device: DeviceSummary, tenant: str) -> Listing[Refusal] | None:
     """List what the device's user was refused in its topic. Return None without the permission."""
 
     def is_own(one: Refusal) -> bool:
@@ -84,7 +84,7 @@ async def _refusals(call: Call, device: DeviceSummary, tenant: str) -> Listing[R
     return await refusal_listing(call, tenant, is_own) if may_list else None
 
 
-async def _topics_of_client(call: Call) -> list[str]:
+async def _topics_of_client(call: PageCall) -> list[str]:
     """Return the topics in which a client id has a session, or else the most likely one."""
     page = PageRequest(_name(call)[:MAX_SEARCH_CHARACTERS], limit=MAX_LIMIT)
     found = await call.administration.devices.list(namespace=call.namespace, page=page)
@@ -95,7 +95,7 @@ async def _topics_of_client(call: Call) -> list[str]:
     return [TopicName.parse(f"{call.namespace}/{DEFAULT_TOPIC}".lstrip("/")).full]
 
 
-async def _ask_to_disconnect(call: Call) -> Question:
+async def _ask_to_disconnect(call: PageCall) -> Question:
     device = await call.administration.devices.get(
         _name(call), topic=call.topic, page=PageRequest()
     )
@@ -110,12 +110,12 @@ async def _ask_to_disconnect(call: Call) -> Question:
     return Question(f"Disconnect {_name(call)}?", text, "Disconnect")
 
 
-async def _disconnect(call: Call) -> Done:
+async def _disconnect(call: PageCall) -> Done:
     await call.administration.devices.disconnect(_name(call), topic=call.topic)
     return Done(url("device", topic=call.topic, name=_name(call)), "Closed the connection.")
 
 
-async def _ask_to_end(call: Call) -> Question:
+async def _ask_to_end(call: PageCall) -> Question:
     device = await call.administration.devices.get(
         _name(call), topic=call.topic, page=PageRequest()
     )
@@ -127,13 +127,13 @@ async def _ask_to_end(call: Call) -> Question:
     return Question(f"End the session of {_name(call)}?", text, "End session")
 
 
-async def _end_session(call: Call) -> Done:
+async def _end_session(call: PageCall) -> Done:
     backlog = await call.administration.devices.end_session(_name(call), topic=call.topic)
     notice = f"Ended the session {quoted(_name(call))}, and dropped {counted(backlog, 'message')}."
     return Done(url("devices", topic=call.topic), notice)
 
 
-async def _retained(call: Call) -> Values:
+async def _retained(call: PageCall) -> Values:
     devices, name, mqtt_filter = call.administration.devices, _name(call), call.text("filter")
     prefix = "" if mqtt_filter else call.query.get("prefix", "")
     values: Values = {
@@ -160,7 +160,7 @@ async def _retained(call: Call) -> Values:
     return values
 
 
-async def _ask_to_delete(call: Call) -> Question:
+async def _ask_to_delete(call: PageCall) -> Question:
     await call.broker.mqtt.permit(call.principal, PRODUCE, TopicName.parse(call.topic), _name(call))
     return Question(
         f"Delete the retained message of {_name(call)}?",
@@ -170,7 +170,7 @@ async def _ask_to_delete(call: Call) -> Question:
     )
 
 
-async def _delete_retained(call: Call) -> Done:
+async def _delete_retained(call: PageCall) -> Done:
     await call.administration.devices.delete_retained(_name(call), topic=call.topic)
     parent, slash, _ = _name(call).rpartition("/")
     return Done(
@@ -180,9 +180,9 @@ async def _delete_retained(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("devices", ops.Devices.list, _devices),
-    Page("device", ops.Devices.get, _device, ("namespace", "topic"), is_scope_optional=True),
-    Page("retained", ops.Devices.list_retained, _retained, TOPIC),
+    ConsolePage("devices", ops.Devices.list, _devices),
+    ConsolePage("device", ops.Devices.get, _device, ("namespace", "topic"), is_scope_optional=True),
+    ConsolePage("retained", ops.Devices.list_retained, _retained, TOPIC),
 )
 ACTIONS: Final = (
     Action("disconnect-device", ops.Devices.disconnect, _disconnect, TOPIC, _ask_to_disconnect),

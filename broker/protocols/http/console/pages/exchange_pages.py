@@ -15,9 +15,9 @@ from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     NAMESPACE,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Question,
     Values,
     url,
@@ -54,7 +54,7 @@ _COLUMNS: Final[dict[str, Key[ExchangeRow]]] = {
 
 
 def _listing(
-    call: Call, topologies: Mapping[str, Topology], unroutable: UnroutableList
+    call: PageCall, topologies: Mapping[str, Topology], unroutable: UnroutableList
 ) -> Listing[ExchangeRow]:
     """List the exchanges. Across namespaces, leave out the built-in ones that are unused."""
     counts = {(one.namespace, one.exchange): one.messages for one in unroutable.exchanges}
@@ -74,7 +74,11 @@ def _listing(
 
 
 def _routes(
-    call: Call, topology: Topology, exchange: str, bindings: Iterable[Binding], drawn: Iterable[str]
+    call: PageCall,
+    topology: Topology,
+    exchange: str,
+    bindings: Iterable[Binding],
+    drawn: Iterable[str],
 ) -> Values:
     """Return the bindings, or after a routing test its result and the bindings that it tried."""
     values: Values = {"reached": None, "route_problem": "", "reaches_mqtt": False}
@@ -100,7 +104,7 @@ def _routes(
     return values | binding_values(call, topology, bindings, [*drawn])
 
 
-async def _exchanges(call: Call) -> Values:
+async def _exchanges(call: PageCall) -> Values:
     lists = call.administration.queue_lists
     if not call.namespace:
         (topologies, unanswered), unroutable = await asyncio.gather(
@@ -120,7 +124,7 @@ async def _exchanges(call: Call) -> Values:
     }
 
 
-async def _exchange(call: Call) -> Values:
+async def _exchange(call: PageCall) -> Values:
     lists, name = call.administration.queue_lists, call.query.get("name", "")
     resource, now_ms = exchange_resource(call.namespace, name), call.broker.clock.wall_ms()
     target = resource if name else publish_resource(call.namespace, None)
@@ -154,7 +158,7 @@ def _on_new_exchange(fields: Mapping[str, str]) -> Resource:
     return on_exchange({**fields, "exchange": fields.get("exchange", "").strip()})
 
 
-async def _create(call: Call) -> Done:
+async def _create(call: PageCall) -> Done:
     name, arguments = call.verbatim("exchange").strip(), table_of(call.text("arguments"))
     if alternate := call.text("alternate"):
         arguments["alternate-exchange"] = alternate
@@ -166,7 +170,7 @@ async def _create(call: Call) -> Done:
     )
 
 
-async def _ask_to_delete(call: Call) -> Question:
+async def _ask_to_delete(call: PageCall) -> Question:
     name = call.verbatim("exchange")
     topology = await call.broker.exchanges.stored_topology(call.principal, call.namespace)
     delayed = " and its delayed messages" * (topology.exchange(name).type == DELAYED_TYPE)
@@ -179,7 +183,7 @@ async def _ask_to_delete(call: Call) -> Question:
     )
 
 
-async def _delete(call: Call) -> Done:
+async def _delete(call: PageCall) -> Done:
     name = call.verbatim("exchange")
     await call.administration.exchanges.delete_exchange(call.namespace, name, if_unused=False)
     return Done(url("exchanges", namespace=call.namespace), f"Deleted the exchange {name}.")
@@ -190,7 +194,7 @@ def _on_publish(fields: Mapping[str, str]) -> Resource:
     return routing_resource(namespace, exchange, None, fields.get("key", ""))
 
 
-async def _publish(call: Call) -> Done:
+async def _publish(call: PageCall) -> Done:
     name, key = call.verbatim("exchange"), call.verbatim("key")
     payload = call.form.get("payload", "").replace("\r\n", "\n").encode()
     headers = table_of(call.text("headers"))
@@ -216,8 +220,8 @@ async def _publish(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("exchanges", ops.QueueLists.page, _exchanges, NAMESPACE, is_scope_optional=True),
-    Page("exchange", ops.QueueLists.topology, _exchange, NAMESPACE),
+    ConsolePage("exchanges", ops.QueueLists.page, _exchanges, NAMESPACE, is_scope_optional=True),
+    ConsolePage("exchange", ops.QueueLists.topology, _exchange, NAMESPACE),
 )
 ACTIONS: Final = (
     Action("create-exchange", ops.Exchanges.create_exchange, _create, resource=_on_new_exchange),

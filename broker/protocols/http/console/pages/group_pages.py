@@ -13,9 +13,9 @@ from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     NAMESPACE,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Question,
     Values,
     url,
@@ -45,15 +45,15 @@ DIAGNOSED_TOPICS: Final = 3
 REBALANCES_PER_PAGE: Final = 10
 
 
-def _name(call: Call) -> str:
+def _name(call: PageCall) -> str:
     return call.resource.group or ""
 
 
-async def _details(call: Call) -> GroupDetails:
+async def _details(call: PageCall) -> GroupDetails:
     return await call.administration.groups.get(call.namespace, _name(call))
 
 
-async def _groups(call: Call) -> Values:
+async def _groups(call: PageCall) -> Values:
     async def fetch(page: PageRequest) -> tuple[Sequence[GroupSummary], PageInfo]:
         listing = call.administration.group_listing
         found = await listing.list(call.text("tenant"), call.text("namespace"), page)
@@ -62,7 +62,7 @@ async def _groups(call: Call) -> Values:
     return {"groups": await Listing.fetched("groups", fetch, call.query, COLUMNS, "-lag")}
 
 
-async def _findings(call: Call, group: GroupDetails) -> list[Finding]:
+async def _findings(call: PageCall, group: GroupDetails) -> list[Finding]:
     api, now_ms = call.administration, call.broker.clock.wall_ms()
     if departures := repeated_departures(group.rebalances, now_ms):
         return [group_rules.keeps_rebalancing(group.namespace, group.name, departures)]
@@ -74,7 +74,7 @@ async def _findings(call: Call, group: GroupDetails) -> list[Finding]:
     return [one for one in api.diagnosis.of_topics(topics) if one.subject == subject]
 
 
-async def _group(call: Call) -> Values:
+async def _group(call: PageCall) -> Values:
     group, query = await _details(call), call.query
     read: dict[str, list[GroupPartition]] = {one.member_id: [] for one in group.members}
     for partition in group.partitions:
@@ -119,7 +119,7 @@ async def _group(call: Call) -> Values:
     }
 
 
-def _target(call: Call) -> ResetTarget:
+def _target(call: PageCall) -> ResetTarget:
     to, text, value = call.text("to"), call.text("value"), None
     if to == TIME:
         if not (value := parse_time(text, call.broker.clock.wall_ms())):
@@ -137,7 +137,7 @@ def _target(call: Call) -> ResetTarget:
     return ResetTarget(to, value, call.text("topic"), partition)
 
 
-async def _preview(call: Call) -> Values:
+async def _preview(call: PageCall) -> Values:
     topics = sorted({one.topic for one in (await _details(call)).partitions})
     try:
         groups, target = call.administration.groups, _target(call)
@@ -165,7 +165,7 @@ def _change(fields: object) -> OffsetChange:
     raise ValueError(fields)
 
 
-async def _reset(call: Call) -> Done:
+async def _reset(call: PageCall) -> Done:
     try:
         changes = tuple(map(_change, json.loads(call.text("changes"))))
     except ValueError, TypeError, RecursionError:
@@ -185,7 +185,7 @@ def _lag(group: GroupDetails) -> str:
     return bound_of_partitions(group.partitions) + counted(group.lag, "message")
 
 
-async def _ask_to_delete(call: Call) -> Question:
+async def _ask_to_delete(call: PageCall) -> Question:
     group = await _details(call)
     offsets = counted(sum(one.offset is not None for one in group.partitions), "partition")
     return Question(
@@ -196,7 +196,7 @@ async def _ask_to_delete(call: Call) -> Question:
     )
 
 
-async def _delete(call: Call) -> Done:
+async def _delete(call: PageCall) -> Done:
     lost = ""
     with suppress(MagnetarError):
         lost = f" This gave up its lag of {_lag(await _details(call))}."
@@ -205,9 +205,11 @@ async def _delete(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("groups", ops.GroupListing.list, _groups),
-    Page("group", ops.ConsumerGroups.get, _group, NAMESPACE, is_group=True),
-    Page("group-reset", ops.ConsumerGroups.preview_reset, _preview, NAMESPACE, is_group=True),
+    ConsolePage("groups", ops.GroupListing.list, _groups),
+    ConsolePage("group", ops.ConsumerGroups.get, _group, NAMESPACE, is_group=True),
+    ConsolePage(
+        "group-reset", ops.ConsumerGroups.preview_reset, _preview, NAMESPACE, is_group=True
+    ),
 )
 ACTIONS: Final = (
     Action("reset-group", ops.ConsumerGroups.reset, _reset, NAMESPACE, is_group=True),

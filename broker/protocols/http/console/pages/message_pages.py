@@ -9,9 +9,9 @@ from broker.protocols.http.console.page import (
     SUBSCRIPTION,
     TOPIC,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Values,
     url,
 )
@@ -34,11 +34,11 @@ PREVIEW_BYTES: Final = 4 << 10
 _CONDITIONS: Final = ("key", "contains", "where", "since", "until")
 
 
-def _format(call: Call) -> str:
+def _format(call: PageCall) -> str:
     return wanted if (wanted := call.text("format")) in FORMATS else FORMATS[0]
 
 
-async def _messages(call: Call) -> Values:
+async def _messages(call: PageCall) -> Values:
     """Show the newest messages, or those from the query's offset."""
     search = call.administration.search
     values: Values = {"messages": (), "found": None, "problem": "", "format": _format(call)}
@@ -64,7 +64,7 @@ async def _messages(call: Call) -> Values:
     }
 
 
-async def _backlog(call: Call) -> Values:
+async def _backlog(call: PageCall) -> Values:
     """Show the oldest messages of a subscription, or of the slowest member of a broadcast group."""
     subscriptions, name = call.administration.subscriptions, call.resource.subscription
     stats, member = await subscriptions.stats(call.topic, name), ""
@@ -75,7 +75,7 @@ async def _backlog(call: Call) -> Values:
     return {"stats": stats, "member": member, "messages": messages, "format": _format(call)}
 
 
-async def _search(call: Call) -> Values:
+async def _search(call: PageCall) -> Values:
     values: Values = {"found": None, "problem": "", "format": _format(call)}
     if not any(name in call.query for name in (*_CONDITIONS, "from")):
         return values
@@ -97,7 +97,7 @@ async def _search(call: Call) -> Values:
     return values | {"found": found}
 
 
-async def _traced_id(call: Call) -> MessageId | ScheduledId:
+async def _traced_id(call: PageCall) -> MessageId | ScheduledId:
     if (offset := parse_offset(call.text("id"))) is None:
         return parse_any_id(call.text("id"))
     found = await call.administration.search.from_offset(
@@ -108,7 +108,7 @@ async def _traced_id(call: Call) -> MessageId | ScheduledId:
     return found.messages[0].message_id
 
 
-async def _trace(call: Call) -> Values:
+async def _trace(call: PageCall) -> Values:
     values: Values = {"trace": None, "problem": "", "format": _format(call)}
     if not call.text("id"):
         return values
@@ -123,7 +123,7 @@ async def _trace(call: Call) -> Values:
     return values | {"trace": trace, "states": states}
 
 
-async def _publish_form(call: Call) -> Values:
+async def _publish_form(call: PageCall) -> Values:
     versions = (await call.broker.schemas.history(TopicName.parse(call.topic))).current
     return {"latest": versions[-1] if versions else None}
 
@@ -138,7 +138,7 @@ def _properties(text: str) -> dict[str, str]:
     return found
 
 
-async def _publish(call: Call) -> Done:
+async def _publish(call: PageCall) -> Done:
     await call.administration.topics.stats(call.topic)  # a producer would create the topic
     history = await call.broker.schemas.history(TopicName.parse(call.topic))
     payload, schema = encode_text(history, call.form.get("payload", "").replace("\r\n", "\n"))
@@ -158,11 +158,11 @@ async def _publish(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("messages", ops.TopicSearch.newest, _messages, TOPIC),
-    Page("search", ops.TopicSearch.page, _search, TOPIC),
-    Page("backlog", ops.Subscriptions.peek, _backlog, SUBSCRIPTION),
-    Page("trace", ops.RoutedTrace.of, _trace, TOPIC),
-    Page("publish", ops.PUBLISHING, _publish_form, TOPIC),
+    ConsolePage("messages", ops.TopicSearch.newest, _messages, TOPIC),
+    ConsolePage("search", ops.TopicSearch.page, _search, TOPIC),
+    ConsolePage("backlog", ops.Subscriptions.peek, _backlog, SUBSCRIPTION),
+    ConsolePage("trace", ops.RoutedTrace.of, _trace, TOPIC),
+    ConsolePage("publish", ops.PUBLISHING, _publish_form, TOPIC),
 )
 ACTIONS: Final = (
     Action(

@@ -4,7 +4,15 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from broker.access.rules import PROTECTED_POLICIES, SET_LIMITS, Resource
-from broker.protocols.http.console.page import Action, Call, Done, Page, Question, Values, url
+from broker.protocols.http.console.page import (
+    Action,
+    ConsolePage,
+    Done,
+    PageCall,
+    Question,
+    Values,
+    url,
+)
 from broker.service.administration import operations as ops
 from broker.service.administration.resources import policy_plans
 from broker.service.doctor.findings import counted
@@ -39,7 +47,7 @@ class PolicyRow(NamedTuple):
     is_editable: bool
 
 
-def _level(call: Call) -> Level:
+def _level(call: PageCall) -> Level:
     return Level.TOPIC if call.topic else Level.NAMESPACE if call.namespace else Level.CLUSTER
 
 
@@ -47,7 +55,7 @@ def _shown(name: str, value: PolicyValue) -> str:
     return str(value).lower() if isinstance(value, bool) else str(format_policy_value(name, value))
 
 
-async def _effective(call: Call) -> dict[str, EffectivePolicy]:
+async def _effective(call: PageCall) -> dict[str, EffectivePolicy]:
     resource = call.resource
     found = await call.administration.policies.effective(
         namespace=(resource.tenant, resource.namespace) if call.namespace else None,
@@ -56,7 +64,7 @@ async def _effective(call: Call) -> dict[str, EffectivePolicy]:
     return {one.name: one for one in found}
 
 
-async def _policies(call: Call) -> Values:
+async def _policies(call: PageCall) -> Values:
     level, effective = _level(call), await _effective(call)
     protected: frozenset[str] = frozenset()
     if not await call.may(ops.Operation(SET_LIMITS), Resource()):
@@ -83,7 +91,7 @@ async def _policies(call: Call) -> Values:
     }
 
 
-def _changes(call: Call) -> dict[str, PolicyValue | None]:
+def _changes(call: PageCall) -> dict[str, PolicyValue | None]:
     """Return only what the user has edited, so that concurrent changes of other policies stay."""
     return parse_changes(
         f"{name}={text}"
@@ -92,7 +100,7 @@ def _changes(call: Call) -> dict[str, PolicyValue | None]:
     )
 
 
-async def _discard_reasons(call: Call, changes: Mapping[str, PolicyValue | None]) -> list[str]:
+async def _discard_reasons(call: PageCall, changes: Mapping[str, PolicyValue | None]) -> list[str]:
     view, resource = call.administration.policies, call.resource
     levels = [await view.of_cluster()]
     if call.namespace:
@@ -108,7 +116,7 @@ async def _discard_reasons(call: Call, changes: Mapping[str, PolicyValue | None]
         return []
 
 
-async def _ask_if_destructive(call: Call) -> Question | None:
+async def _ask_if_destructive(call: PageCall) -> Question | None:
     changes, effective = _changes(call), await _effective(call)
     action = changes.get("backlog_quota_policy", effective["backlog_quota_policy"].value)
     drops_backlog = changes.get("message_ttl_ms", 0) != 0 or bool(
@@ -145,7 +153,7 @@ async def _ask_if_destructive(call: Call) -> Question | None:
     return Question(f"Change {', '.join(changes)}?", f"{text} This cannot be undone.", "Change")
 
 
-async def _save(call: Call) -> Done:
+async def _save(call: PageCall) -> Done:
     tenants, resource, changes = call.administration.tenants, call.resource, _changes(call)
     namespace, wanted = "" if call.topic else call.namespace, call.query.get("filter")
     page = url("policies", topic=call.topic, namespace=namespace, filter=wanted)
@@ -161,7 +169,7 @@ async def _save(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("policies", ops.Policies.of_namespace, _policies, SCOPE, is_scope_optional=True),
+    ConsolePage("policies", ops.Policies.of_namespace, _policies, SCOPE, is_scope_optional=True),
 )
 ACTIONS: Final = (
     Action(

@@ -16,9 +16,9 @@ from broker.protocols.http.console.page import (
     LATER_MESSAGES,
     NAMESPACE,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Question,
     Values,
     url,
@@ -38,7 +38,7 @@ from magnetar.errors import MagnetarError, ResourceExists
 CONSUMER_ROWS: Final = 20
 
 
-class Rule(NamedTuple):
+class QueueRule(NamedTuple):
     """A rule in effect, and the argument, policy or default that sets it."""
 
     name: str
@@ -46,7 +46,7 @@ class Rule(NamedTuple):
     source: str
 
 
-async def _queues(call: Call) -> Values:
+async def _queues(call: PageCall) -> Values:
     lists = call.administration.queue_lists
     fetch = partial(lists.page, namespace=call.namespace)
     return {
@@ -56,7 +56,7 @@ async def _queues(call: Call) -> Values:
     }
 
 
-async def _queue(call: Call) -> Values:
+async def _queue(call: PageCall) -> Values:
     if not (name := call.query.get("name", "")):
         return await _queues(call)
     stats = await call.administration.queue_view.stats(call.namespace, name)
@@ -88,26 +88,26 @@ async def _queue(call: Call) -> Values:
     }
 
 
-async def _findings(call: Call, stats: QueueStats) -> list[Finding]:
+async def _findings(call: PageCall, stats: QueueStats) -> list[Finding]:
     found = await call.administration.diagnosis.findings(stats.queue.topic, 0)
     return [replace(one, subject=None) for one in found if one.topic == stats.queue.topic]
 
 
-def _rules(queue: Queue) -> Iterator[Rule]:
+def _rules(queue: Queue) -> Iterator[QueueRule]:
     arguments, unset = decode_table(queue.arguments), QueueRules()
     for one in fields(QueueRules):
         name, value = one.name.replace("_", "-"), getattr(queue.rules, one.name)
         if f"x-{name}" in arguments and value == getattr(queue.declared, one.name):
-            yield Rule(name, value, "its argument")
+            yield QueueRule(name, value, "its argument")
         elif name in queue.matched.definition:
             key = (True, queue.matched.operator_policy)
             operator = queue.policies.by_key.get(key)
             if operator is not None and operator.table.get(name) == queue.matched.definition[name]:
-                yield Rule(name, value, f"the operator policy {operator.name}")
+                yield QueueRule(name, value, f"the operator policy {operator.name}")
             else:
-                yield Rule(name, value, f"the policy {queue.matched.policy}")
+                yield QueueRule(name, value, f"the policy {queue.matched.policy}")
         elif value != getattr(unset, one.name):
-            yield Rule(name, value, "the namespace's default")
+            yield QueueRule(name, value, "the namespace's default")
 
 
 def _on_queue(given: Mapping[str, str]) -> Resource:
@@ -118,11 +118,11 @@ def _on_new_queue(given: Mapping[str, str]) -> Resource:
     return _on_queue({**given, "name": given.get("name", "").strip()})
 
 
-def _page(call: Call) -> str:
+def _page(call: PageCall) -> str:
     return url("queue", namespace=call.namespace, name=call.verbatim("name"))
 
 
-async def _create(call: Call) -> Done:
+async def _create(call: PageCall) -> Done:
     name, arguments = call.verbatim("name").strip(), table_of(call.text("arguments"))
     for key in ("x-message-ttl", "x-max-length"):
         if call.text(key):
@@ -136,7 +136,7 @@ async def _create(call: Call) -> Done:
     return Done(url("queue", namespace=call.namespace, name=name), f"Created the queue {name}.")
 
 
-async def _ask_to_purge(call: Call) -> Question:
+async def _ask_to_purge(call: PageCall) -> Question:
     stats = await call.administration.queue_view.stats(call.namespace, call.verbatim("name"))
     kept = f" Consumers keep the {stats.unacknowledged:,} that they hold."
     return Question(
@@ -147,12 +147,12 @@ async def _ask_to_purge(call: Call) -> Question:
     )
 
 
-async def _purge(call: Call) -> Done:
+async def _purge(call: PageCall) -> Done:
     count = await call.administration.exchanges.purge(call.namespace, call.verbatim("name"))
     return Done(_page(call), f"Deleted {counted(count, 'message')}.")
 
 
-async def _ask_to_delete(call: Call) -> Question:
+async def _ask_to_delete(call: PageCall) -> Question:
     name = call.verbatim("name")
     stats = await call.administration.queue_view.stats(call.namespace, name)
     topology = await call.broker.exchanges.stored_topology(call.principal, call.namespace)
@@ -165,7 +165,7 @@ async def _ask_to_delete(call: Call) -> Question:
     )
 
 
-async def _delete(call: Call) -> Done:
+async def _delete(call: PageCall) -> Done:
     name = call.verbatim("name")
     notice = f"Deleted the queue {name}."
     with suppress(MagnetarError):  # the deletion itself leaves out what consumers hold
@@ -178,8 +178,8 @@ async def _delete(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("queues", ops.QueueLists.namespaces, _queues, NAMESPACE, is_scope_optional=True),
-    Page("queue", ops.QueueLists.topology, _queue, NAMESPACE),
+    ConsolePage("queues", ops.QueueLists.namespaces, _queues, NAMESPACE, is_scope_optional=True),
+    ConsolePage("queue", ops.QueueLists.topology, _queue, NAMESPACE),
 )
 ACTIONS: Final = (
     Action("create-queue", ops.Exchanges.create_queue, _create, resource=_on_new_queue),

@@ -11,9 +11,9 @@ from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     NAMESPACE,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Question,
     Values,
     url,
@@ -32,17 +32,17 @@ _DISCARDING: Final = ("delivery-limit", "expires", "max-length", "max-length-byt
 _COLUMNS: Final = {name: attrgetter(name) for name in ("name", "priority", "matched_queues")}
 
 
-def _named(call: Call, policies: list[QueuePolicy]) -> QueuePolicy | None:
+def _named(call: PageCall, policies: list[QueuePolicy]) -> QueuePolicy | None:
     wanted = call.verbatim("name"), bool(call.text("operator"))
     return next((one for one in policies if (one.name, one.is_operator) == wanted), None)
 
 
-async def _stored(call: Call) -> list[QueuePolicy]:
+async def _stored(call: PageCall) -> list[QueuePolicy]:
     topology = await call.administration.queue_lists.topology(call.namespace)
     return await policies_in(topology, with_matches=True)
 
 
-async def _policies(call: Call) -> Values:
+async def _policies(call: PageCall) -> Values:
     policies = await _stored(call)
     edited = _named(call, policies)
     return {
@@ -54,14 +54,14 @@ async def _policies(call: Call) -> Values:
     }
 
 
-def _wanted(call: Call) -> QueuePolicy:
+def _wanted(call: PageCall) -> QueuePolicy:
     if not re.fullmatch(r"-?[0-9]{1,10}", priority := call.text("priority") or "0"):
         raise InvalidArgument(f"priority must be a whole number, not {quoted(priority)}")
     rules = call.verbatim("pattern"), table_of(call.text("definition")), call.text("apply-to")
     return QueuePolicy(call.verbatim("name"), *rules, int(priority), bool(call.text("operator")))
 
 
-async def _ask_to_set(call: Call) -> Question | None:
+async def _ask_to_set(call: PageCall) -> Question | None:
     """Ask if the policy replaces one, or can make existing queues discard messages."""
     wanted = _wanted(call)
     await call.administration.exchanges.set_policy(call.namespace, wanted, dry_run=True)
@@ -82,13 +82,13 @@ async def _ask_to_set(call: Call) -> Question | None:
     )
 
 
-async def _set(call: Call) -> Done:
+async def _set(call: PageCall) -> Done:
     wanted = _wanted(call)
     await call.administration.exchanges.set_policy(call.namespace, wanted)
     return Done(url(PAGE, namespace=call.namespace), f"Set the policy {wanted.name}.")
 
 
-async def _ask_to_delete(call: Call) -> Question:
+async def _ask_to_delete(call: PageCall) -> Question:
     if (found := _named(call, await _stored(call))) is None:
         raise ResourceNotFound("this policy does not exist any more; reload the page")
     return Question(
@@ -99,13 +99,13 @@ async def _ask_to_delete(call: Call) -> Question:
     )
 
 
-async def _delete(call: Call) -> Done:
+async def _delete(call: PageCall) -> Done:
     name, is_operator = call.verbatim("name"), bool(call.text("operator"))
     await call.administration.exchanges.delete_policy(call.namespace, name, is_operator=is_operator)
     return Done(url(PAGE, namespace=call.namespace), f"Deleted the policy {name}.")
 
 
-PAGES: Final = (Page(PAGE, ops.Exchanges.policies, _policies, NAMESPACE),)
+PAGES: Final = (ConsolePage(PAGE, ops.Exchanges.policies, _policies, NAMESPACE),)
 ACTIONS: Final = (
     Action("set-queue-policy", ops.Exchanges.set_policy, _set, NAMESPACE, _ask_to_set),
     Action("delete-queue-policy", ops.Exchanges.delete_policy, _delete, NAMESPACE, _ask_to_delete),

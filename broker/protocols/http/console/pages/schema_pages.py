@@ -7,9 +7,9 @@ from broker.protocols.http.console.page import (
     NAMESPACE,
     TOPIC,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Question,
     Values,
     url,
@@ -32,7 +32,7 @@ SHOWN_CHARACTERS: Final = 60_000
 MAX_NUMBER: Final = 2**62
 
 
-async def _schemas(call: Call) -> Values:
+async def _schemas(call: PageCall) -> Values:
     async def fetch(page: PageRequest) -> Rows[SchemaSubject]:
         schemas = call.administration.schemas
         found = await schemas.list(call.text("tenant"), call.text("namespace"), page)
@@ -41,11 +41,11 @@ async def _schemas(call: Call) -> Values:
     return {"schemas": await Listing.fetched("schemas", fetch, call.query, SHOWN_COLUMNS)}
 
 
-def _number(call: Call, name: str) -> int | None:
+def _number(call: PageCall, name: str) -> int | None:
     return call.number(name, maximum=MAX_NUMBER) if call.text(name) else None
 
 
-async def _history(call: Call, named: Named) -> Values:
+async def _history(call: PageCall, named: Named) -> Values:
     schemas = call.administration.schemas
     versions = await schemas.versions(named)
     columns = {"type": lambda one: one.stored.schema.type, "version": lambda one: one.number}
@@ -73,26 +73,26 @@ async def _history(call: Call, named: Named) -> Values:
     }
 
 
-async def _of_topic(call: Call) -> Values:
+async def _of_topic(call: PageCall) -> Values:
     keys = Named.of("", call.namespace, f"{TopicName.parse(call.topic).local}-key")
     has_keys = bool((await call.administration.schemas.versions(keys)).every)
     named = keys if call.text("of") == "keys" else Named.of(call.topic)
     return await _history(call, named) | {"has_keys": has_keys}
 
 
-async def _of_subject(call: Call) -> Values:
+async def _of_subject(call: PageCall) -> Values:
     if not (name := call.query.get("name")):
         return await _schemas(call) | {"template": "schemas"}
     return await _history(call, Named.of("", call.namespace, name)) | {"has_keys": False}
 
 
-async def _given(call: Call) -> SchemaInfo:
+async def _given(call: PageCall) -> SchemaInfo:
     schema = SchemaInfo(call.text("type"), call.form.get("definition", ""))
     file = SchemaFile(schema, call.text("message"))
     return await call.administration.schemas.schema_in(TopicName.parse(call.topic), file)
 
 
-async def _verdict(call: Call) -> tuple[bool, str]:
+async def _verdict(call: PageCall) -> tuple[bool, str]:
     """Return whether the schema is new, and what it changes. Raises IncompatibleSchema."""
     topic, schema, registry = TopicName.parse(call.topic), await _given(call), call.broker.schemas
     if known := await registry.check(topic, schema):
@@ -105,17 +105,17 @@ async def _verdict(call: Call) -> tuple[bool, str]:
     return True, f"It is compatible. Changes since version {current[-1].version}: {listed}."
 
 
-async def _check(call: Call) -> Done:
+async def _check(call: PageCall) -> Done:
     return Done(url("schema", topic=call.topic), (await _verdict(call))[1])
 
 
-async def _ask_to_upload(call: Call) -> Question | None:
+async def _ask_to_upload(call: PageCall) -> Question | None:
     is_new, text = await _verdict(call)
     text += " Later versions must be compatible with it, and it cannot be deleted alone."
     return Question("Upload this schema?", text, "Upload") if is_new else None
 
 
-async def _upload(call: Call) -> Done:
+async def _upload(call: PageCall) -> Done:
     found = await call.administration.schemas.upload(
         TopicName.parse(call.topic), await _given(call)
     )
@@ -124,9 +124,9 @@ async def _upload(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("schemas", ops.Schemas.list, _schemas),
-    Page("schema", ops.Schemas.get, _of_topic, TOPIC),
-    Page("subject", ops.Schemas.get, _of_subject, NAMESPACE),
+    ConsolePage("schemas", ops.Schemas.list, _schemas),
+    ConsolePage("schema", ops.Schemas.get, _of_topic, TOPIC),
+    ConsolePage("subject", ops.Schemas.get, _of_subject, NAMESPACE),
 )
 ACTIONS: Final = (
     Action("check-schema", ops.Schemas.check, _check, TOPIC, private_fields=("definition",)),

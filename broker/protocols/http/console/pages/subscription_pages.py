@@ -14,9 +14,9 @@ from broker.protocols.http.console.page import (
     LATER_MESSAGES,
     SUBSCRIPTION,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Question,
     Values,
     url,
@@ -25,7 +25,7 @@ from broker.protocols.http.console.pages import topic_charts
 from broker.protocols.http.console.pages.topic_pages import consumer_listing
 from broker.service.administration import operations as ops
 from broker.service.administration.subscriptions.backlogs import COLUMNS
-from broker.service.doctor.findings import Code, counted
+from broker.service.doctor.findings import FindingCode, counted
 from magnetar.admin.backlog_values import DiscardPreview, SubscriptionBacklog
 from magnetar.admin.bounds import bound_of, up_to
 from magnetar.admin.inspection_values import Finding
@@ -41,16 +41,16 @@ NOTHING_TO_REPLAY: Final = (
 _ENDS: Final = {InitialPosition.Earliest: "the earliest message", InitialPosition.Latest: "the end"}
 
 
-async def _stats(call: Call) -> SubscriptionStats:
+async def _stats(call: PageCall) -> SubscriptionStats:
     subscriptions = call.administration.subscriptions
     return await subscriptions.stats(call.topic, call.resource.subscription)
 
 
-def _page(call: Call) -> str:
+def _page(call: PageCall) -> str:
     return url("subscription", topic=call.topic, subscription=call.resource.subscription)
 
 
-async def _subscriptions(call: Call) -> Values:
+async def _subscriptions(call: PageCall) -> Values:
     async def fetch(page: PageRequest) -> tuple[Sequence[SubscriptionBacklog], PageInfo]:
         found = await call.administration.backlogs.list(
             call.text("tenant"), call.text("namespace"), page, include_all=True
@@ -60,7 +60,7 @@ async def _subscriptions(call: Call) -> Values:
     return {"backlogs": await Listing.fetched("backlogs", fetch, call.query, COLUMNS, "-backlog")}
 
 
-async def _findings(call: Call, stats: SubscriptionStats) -> list[Finding]:
+async def _findings(call: PageCall, stats: SubscriptionStats) -> list[Finding]:
     if not (
         stats.backlog_messages
         and await call.may(ops.Topics.stats, replace(call.resource, subscription=""))
@@ -69,10 +69,12 @@ async def _findings(call: Call, stats: SubscriptionStats) -> list[Finding]:
     api = call.administration
     found = await api.diagnosis.of_loaded(await api.topics.stats(call.topic))
     own = (one for one in found if one.subscription == stats.name)
-    return [one for one in own if one.code != Code.TRANSACTION_OPEN]  # which has its own banner
+    return [
+        one for one in own if one.code != FindingCode.TRANSACTION_OPEN
+    ]  # which has its own banner
 
 
-async def _subscription(call: Call) -> Values:
+async def _subscription(call: PageCall) -> Values:
     stats = await _stats(call)
     columns = {"name": lambda one: one.name, "backlog": lambda one: one.backlog_messages}
     by_tag = {"tag": lambda one: one.tag, "messages": lambda one: one.messages}
@@ -88,7 +90,7 @@ async def _subscription(call: Call) -> Values:
     }
 
 
-def _position(call: Call) -> InitialPosition | int:
+def _position(call: PageCall) -> InitialPosition | int:
     if (to := call.text("to")) in ("earliest", "latest"):
         if call.text("time"):
             raise InvalidArgument(
@@ -105,7 +107,7 @@ def _named(where: InitialPosition | int) -> str:
     return _ENDS[where] if isinstance(where, InitialPosition) else formats.time(where)
 
 
-def _is_end(call: Call, where: Where) -> bool:
+def _is_end(call: PageCall, where: Where) -> bool:
     is_future = isinstance(where, int) and where > call.broker.clock.wall_ms()
     return is_future or where is InitialPosition.Latest
 
@@ -123,7 +125,7 @@ def _counted_in(preview: DiscardPreview, messages: int) -> str:
     return up_to(preview, messages) + counted(messages, "message")
 
 
-async def _discard(call: Call, discard: Callable[[], Awaitable[int]]) -> str:
+async def _discard(call: PageCall, discard: Callable[[], Awaitable[int]]) -> str:
     """Discard messages, and say how many of them consumers lose."""
     words = ""
     with suppress(MagnetarError):
@@ -131,7 +133,7 @@ async def _discard(call: Call, discard: Callable[[], Awaitable[int]]) -> str:
     return words + counted(await discard(), "message")
 
 
-async def _effect_of_reset(call: Call, where: Where) -> str:
+async def _effect_of_reset(call: PageCall, where: Where) -> str:
     """A reset can both discard old messages and repeat newer ones, so it has two numbers."""
     try:
         found = await call.administration.subscriptions.preview_discard(
@@ -150,7 +152,7 @@ async def _effect_of_reset(call: Call, where: Where) -> str:
     ) + f" {NOTHING_TO_REPLAY}" * is_in_vain
 
 
-async def _ask_to_reset(call: Call) -> Question:
+async def _ask_to_reset(call: PageCall) -> Question:
     where, stats = _position(call), await _stats(call)
     backlog = _counted_backlog(stats)
     later = f" {LATER_MESSAGES}" * _is_end(call, where)
@@ -162,7 +164,7 @@ async def _ask_to_reset(call: Call) -> Question:
     )
 
 
-async def _reset(call: Call) -> Done:
+async def _reset(call: PageCall) -> Done:
     name, where = call.resource.subscription, _position(call)
     effect = ""
     with suppress(MagnetarError):
@@ -171,7 +173,7 @@ async def _reset(call: Call) -> Done:
     return Done(_page(call), f"Reset {name} to {_named(where)}.{effect}")
 
 
-async def _ask_to_skip(call: Call) -> Question:
+async def _ask_to_skip(call: PageCall) -> Question:
     wanted, stats = call.number("messages"), await _stats(call)
     name = stats.name
     topic = await call.administration.topics.stats(call.topic)
@@ -192,13 +194,13 @@ async def _ask_to_skip(call: Call) -> Question:
     )
 
 
-async def _skip(call: Call) -> Done:
+async def _skip(call: PageCall) -> Done:
     skip, name = call.administration.subscriptions.skip, call.resource.subscription
     lost = await _discard(call, partial(skip, call.topic, name, call.number("messages")))
     return Done(_page(call), f"Skipped {lost}.")
 
 
-async def _ask_to_clear(call: Call) -> Question:
+async def _ask_to_clear(call: PageCall) -> Question:
     name, lost = call.resource.subscription, "The whole backlog"
     with suppress(MagnetarError):  # clearing may cure a damaged topic
         found = await call.administration.subscriptions.preview_discard(call.topic, name)
@@ -210,14 +212,14 @@ async def _ask_to_clear(call: Call) -> Question:
     )
 
 
-async def _clear(call: Call) -> Done:
+async def _clear(call: PageCall) -> Done:
     name = call.resource.subscription
     clear = call.administration.subscriptions.clear_backlog
     lost = await _discard(call, partial(clear, call.topic, name))
     return Done(_page(call), f"Cleared the backlog of {name}. This discarded {lost}.")
 
 
-async def _with_queue(call: Call) -> str:
+async def _with_queue(call: PageCall) -> str:
     """Name the queue that ends with the subscription, if there is one."""
     if call.resource.subscription == QUEUE_SUBSCRIPTION:
         with suppress(MagnetarError):
@@ -226,7 +228,7 @@ async def _with_queue(call: Call) -> str:
     return ""
 
 
-async def _ask_to_delete(call: Call) -> Question:
+async def _ask_to_delete(call: PageCall) -> Question:
     stats = await _stats(call)
     consumers = counted(len({one.name for one in stats.consumers}), "consumer")
     return Question(
@@ -237,7 +239,7 @@ async def _ask_to_delete(call: Call) -> Question:
     )
 
 
-async def _delete(call: Call) -> Done:
+async def _delete(call: PageCall) -> Done:
     name, lost, queue = call.resource.subscription, "", await _with_queue(call)
     with suppress(MagnetarError):
         lost = f" This discarded {_counted_backlog(await _stats(call))}."
@@ -246,8 +248,8 @@ async def _delete(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("subscriptions", ops.BacklogListing.list, _subscriptions),
-    Page("subscription", ops.Subscriptions.stats, _subscription, SUBSCRIPTION),
+    ConsolePage("subscriptions", ops.BacklogListing.list, _subscriptions),
+    ConsolePage("subscription", ops.Subscriptions.stats, _subscription, SUBSCRIPTION),
 )
 ACTIONS: Final = (
     Action("reset", ops.Subscriptions.seek, _reset, SUBSCRIPTION, _ask_to_reset),

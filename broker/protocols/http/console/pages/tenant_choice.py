@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from broker.access.rules import Resource
 from broker.api.requests import NotPermitted
-from broker.protocols.http.console.page import Call
+from broker.protocols.http.console.page import PageCall
 from broker.service.administration import operations as ops
 
 
@@ -15,7 +15,7 @@ class TenantChoice(NamedTuple):
     choices: list[str]
 
 
-async def choose_tenant(call: Call, operation: ops.Declared, likely: str = "") -> TenantChoice:
+async def choose_tenant(call: PageCall, operation: ops.Declared, likely: str = "") -> TenantChoice:
     """Authorize `operation` for the page's tenant, or else for the widest that the caller has.
 
     `likely` is preferred among several tenants. Raises NotPermitted.

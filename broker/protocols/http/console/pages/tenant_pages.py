@@ -10,9 +10,9 @@ from broker.protocols.http.console.page import (
     NAMESPACE,
     TENANT,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Question,
     Values,
     url,
@@ -25,7 +25,7 @@ from magnetar.admin.values import Permission
 MAX_NAMED_USERS: Final = 10
 
 
-class Group(NamedTuple):
+class TopicTotals(NamedTuple):
     """A tenant or namespace, with the sums over its topics."""
 
     name: str
@@ -38,16 +38,16 @@ class Group(NamedTuple):
 
 
 async def _groups(
-    call: Call, names: Iterable[str], usage: ClusterUsage, depth: int
-) -> Listing[Group]:
+    call: PageCall, names: Iterable[str], usage: ClusterUsage, depth: int
+) -> Listing[TopicTotals]:
     """List the groups. `depth` is the number of parts in their names."""
     is_whole = usage.has_all_topics
-    groups = {name: Group(name, 0, 0, 0, is_whole, is_whole) for name in names}
+    groups = {name: TopicTotals(name, 0, 0, 0, is_whole, is_whole) for name in names}
     internal = await call.broker.internal_topics.among(one.name for one in usage.topics)
     for topic in usage.topics:
         name = "/".join(topic.name.split("/")[2 : 2 + depth])
         if (one := groups.get(name)) is not None:
-            groups[name] = Group(
+            groups[name] = TopicTotals(
                 name,
                 one.topics + (topic.name not in internal),
                 one.backlog_messages + topic.total_backlog_messages,
@@ -65,18 +65,18 @@ async def _groups(
     return Listing("groups", groups.values(), call.query, columns)
 
 
-def _permissions(call: Call, found: Iterable[Permission]) -> Listing[Permission]:
+def _permissions(call: PageCall, found: Iterable[Permission]) -> Listing[Permission]:
     return Listing("grants", found, call.query, {"role": lambda one: one.role}, page_rows=20)
 
 
-async def _tenants(call: Call) -> Values:
+async def _tenants(call: PageCall) -> Values:
     usage = await call.administration.cluster.usage()
     names = await call.administration.tenants.list_tenants()
     own = [name for name in names if await call.may(ops.AdministeredLimits.usage, Resource(name))]
     return {"usage": usage, "groups": await _groups(call, own, usage, 1)}
 
 
-async def _tenant(call: Call) -> Values:
+async def _tenant(call: PageCall) -> Values:
     api, tenant = call.administration, call.resource.tenant
     names = await api.tenants.list_namespaces(tenant)
     usage = await api.cluster.usage(f"{tenant}/")
@@ -88,7 +88,7 @@ async def _tenant(call: Call) -> Values:
     }
 
 
-async def _limits(call: Call) -> list[tuple[str, int, int | None, bool]]:
+async def _limits(call: PageCall) -> list[tuple[str, int, int | None, bool]]:
     """Return each of the tenant's limits: its name, value and usage, and whether that is exact."""
     api, tenant = call.administration, call.resource.tenant
     limits = {x: y for x, y in asdict(await api.tenant_limits.get(tenant)).items() if y}
@@ -101,7 +101,7 @@ async def _limits(call: Call) -> list[tuple[str, int, int | None, bool]]:
     return [(x, limit, used[x.removeprefix("max_")], x != inexact) for x, limit in limits.items()]
 
 
-async def _namespace(call: Call) -> Values:
+async def _namespace(call: PageCall) -> Values:
     api, resource = call.administration, call.resource
     await api.tenants.get_namespace(resource.tenant, resource.namespace)
     usage = await api.cluster.usage(f"{call.namespace}/")
@@ -114,19 +114,19 @@ async def _namespace(call: Call) -> Values:
     }
 
 
-async def _create_tenant(call: Call) -> Done:
+async def _create_tenant(call: PageCall) -> Done:
     roles = [role for one in call.text("roles").split(",") if (role := one.strip())]
     made = await call.administration.tenants.create_tenant(call.text("name"), admin_roles=roles)
     return Done(url("tenant", tenant=made.name), f"Created the tenant {made.name}.")
 
 
-async def _create_namespace(call: Call) -> Done:
+async def _create_namespace(call: PageCall) -> Done:
     tenants = call.administration.tenants
     made = await tenants.create_namespace(call.resource.tenant, call.text("name"))
     return Done(url("namespace", namespace=made.name), f"Created the namespace {made.name}.")
 
 
-async def _ask_to_delete(call: Call) -> Question:
+async def _ask_to_delete(call: PageCall) -> Question:
     kind, content = ("namespace", "topics") if call.namespace else ("tenant", "namespaces")
     own = f"settings{', consumer groups, exchanges' * bool(call.namespace)} and permissions"
     users = [] if call.namespace else await call.administration.users.list(call.resource.tenant)
@@ -146,18 +146,18 @@ def _deleted_users(names: Sequence[str]) -> str:
     return f" It also deletes its user{'s' * (len(names) > 1)} {named}."
 
 
-async def _delete_tenant(call: Call) -> Done:
+async def _delete_tenant(call: PageCall) -> Done:
     await call.administration.tenants.delete_tenant(call.resource.tenant)
     return Done(url("tenants"), f"Deleted the tenant {call.resource.tenant}.")
 
 
-async def _delete_namespace(call: Call) -> Done:
+async def _delete_namespace(call: PageCall) -> Done:
     resource = call.resource
     await call.administration.namespace_deletion.delete(resource.tenant, resource.namespace)
     return Done(url("tenant", tenant=resource.tenant), f"Deleted the namespace {call.namespace}.")
 
 
-def _target(call: Call) -> tuple[dict[str, str], str]:
+def _target(call: PageCall) -> tuple[dict[str, str], str]:
     """Return what a grant applies to, and the page that lists it."""
     if not call.namespace:
         return {"tenant": call.resource.tenant}, url("tenant", tenant=call.resource.tenant)
@@ -168,7 +168,7 @@ def _target(call: Call) -> tuple[dict[str, str], str]:
     return {"namespace": call.namespace}, page
 
 
-async def _grant(call: Call) -> Done:
+async def _grant(call: PageCall) -> Done:
     (target, page), role = _target(call), call.text("role")
     await call.administration.permissions.grant(
         role, call.text("actions").split(","), subscription_prefix=call.text("prefix"), **target
@@ -176,7 +176,7 @@ async def _grant(call: Call) -> Done:
     return Done(page, f"Granted {call.text('actions').replace(',', ' and ')} to {role}.")
 
 
-async def _ask_to_revoke(call: Call) -> Question:
+async def _ask_to_revoke(call: PageCall) -> Question:
     return Question(
         f"Revoke the permission of {call.text('role')}?",
         "Its clients are disconnected unless another permission covers them. No messages are lost.",
@@ -184,16 +184,16 @@ async def _ask_to_revoke(call: Call) -> Question:
     )
 
 
-async def _revoke(call: Call) -> Done:
+async def _revoke(call: PageCall) -> Done:
     target, page = _target(call)
     await call.administration.permissions.revoke(call.query.get("role", ""), **target)
     return Done(page, f"Revoked the permission of {call.text('role')}.")
 
 
 PAGES: Final = (
-    Page("tenants", ops.ANY_ROLE, _tenants),
-    Page("tenant", ops.Tenants.list_namespaces, _tenant, TENANT),
-    Page("namespace", ops.Topics.list, _namespace, NAMESPACE),
+    ConsolePage("tenants", ops.ANY_ROLE, _tenants),
+    ConsolePage("tenant", ops.Tenants.list_namespaces, _tenant, TENANT),
+    ConsolePage("namespace", ops.Topics.list, _namespace, NAMESPACE),
 )
 ACTIONS: Final = (
     Action("create-tenant", ops.Tenants.create_tenant, _create_tenant),

@@ -7,7 +7,7 @@ from typing import Final
 from broker.api.internal_topics import QUEUE_SUBSCRIPTION
 from broker.features.groups.feature import GROUP
 from broker.protocols.http.console.charts import MINUTES, Plot
-from broker.protocols.http.console.page import Call, Values
+from broker.protocols.http.console.page import PageCall, Values
 from broker.service.monitoring.topic_history import WHOLE_TOPIC, SeriesKey
 from broker.service.monitoring.topic_samples import TopicSample
 from broker.topic.retention.holds import SUBSCRIPTION
@@ -22,7 +22,7 @@ _OUTCOMES: Final[_Measures] = {
 }
 
 
-async def of_topic(call: Call) -> Values:
+async def of_topic(call: PageCall) -> Values:
     plot, values = await _with_rates(call, [call.topic], WHOLE_TOPIC, {"delivered": _consumed})
     values["charts"] += [
         plot.chart("Backlog", {"messages": lambda sample: sample.backlog}),
@@ -31,7 +31,7 @@ async def of_topic(call: Call) -> Values:
     return values
 
 
-async def of_subscription(call: Call) -> Values:
+async def of_subscription(call: PageCall) -> Values:
     key = SeriesKey(SUBSCRIPTION.code, call.resource.subscription)
     plot, values = await _with_rates(call, [call.topic], key, _OUTCOMES)
     levels = plot.chart(
@@ -42,7 +42,7 @@ async def of_subscription(call: Call) -> Values:
     return values
 
 
-async def of_queue(call: Call, topic: str) -> Values:
+async def of_queue(call: PageCall, topic: str) -> Values:
     key = SeriesKey(SUBSCRIPTION.code, QUEUE_SUBSCRIPTION)
     plot, values = await _with_rates(call, [topic], key, _OUTCOMES)
     queued = plot.chart(
@@ -56,7 +56,7 @@ async def of_queue(call: Call, topic: str) -> Values:
     return values
 
 
-async def of_group(call: Call, group: GroupDetails) -> Values:
+async def of_group(call: PageCall, group: GroupDetails) -> Values:
     """Chart the group's partitions, which are only those that the caller may see."""
     topics = {f"persistent://{group.namespace}/{partition.topic}" for partition in group.partitions}
     kind, rates = SUBSCRIPTION, _OUTCOMES
@@ -68,7 +68,7 @@ async def of_group(call: Call, group: GroupDetails) -> Values:
 
 
 async def _with_rates(
-    call: Call, topics: Collection[str], key: SeriesKey, measures: _Measures
+    call: PageCall, topics: Collection[str], key: SeriesKey, measures: _Measures
 ) -> tuple[Plot[TopicSample], Values]:
     minutes = call.number("minutes", 0, MINUTES[-1]) or MINUTES[0]
     history = await call.administration.cluster.topic_history(topics, key, minutes * 60_000)

@@ -14,9 +14,9 @@ from broker.protocols.http.console.page import (
     NAMESPACE,
     TOPIC,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Question,
     Values,
     url,
@@ -58,7 +58,9 @@ class LedgerRow(NamedTuple):
     fragments: list[FragmentRow]
 
 
-def topic_listing(call: Call, topics: Iterable[TopicUsage], sort: str = "") -> Listing[TopicUsage]:
+def topic_listing(
+    call: PageCall, topics: Iterable[TopicUsage], sort: str = ""
+) -> Listing[TopicUsage]:
     columns = {
         "name": lambda one: one.name.partition("://")[2],
         "in": lambda one: one.incoming_per_second,
@@ -73,7 +75,7 @@ def topic_listing(call: Call, topics: Iterable[TopicUsage], sort: str = "") -> L
 
 
 def consumer_listing(
-    call: Call, consumers: Iterable[tuple[str, ConsumerStats]]
+    call: PageCall, consumers: Iterable[tuple[str, ConsumerStats]]
 ) -> Listing[tuple[str, ConsumerStats]]:
     """List consumers with their subscriptions' names, one row for all partitions of each."""
     merged: dict[tuple[str, str], ConsumerStats] = {}
@@ -99,7 +101,7 @@ def consumer_listing(
     return Listing("consumers", rows, call.query, columns, page_rows=SHORT_PAGE_ROWS)
 
 
-async def _topics(call: Call) -> Values:
+async def _topics(call: PageCall) -> Values:
     usage = await call.administration.cluster.usage()
     return {
         "usage": usage,
@@ -108,7 +110,7 @@ async def _topics(call: Call) -> Values:
     }
 
 
-async def _namespaces_for_new_topics(call: Call) -> list[str]:
+async def _namespaces_for_new_topics(call: PageCall) -> list[str]:
     """Return some namespaces in which the caller may create a topic."""
     allowed = []
     async for namespace in in_turns(call.broker.inventory.namespaces()):
@@ -119,7 +121,7 @@ async def _namespaces_for_new_topics(call: Call) -> list[str]:
     return allowed
 
 
-async def topic_table(call: Call, topics: Sequence[TopicUsage]) -> Values:
+async def topic_table(call: PageCall, topics: Sequence[TopicUsage]) -> Values:
     """List the topics. The internal ones are left out, unless the query has `internal`."""
     internal = await call.broker.internal_topics.among(one.name for one in topics)
     is_asked = bool(call.query.get("internal"))
@@ -127,7 +129,7 @@ async def topic_table(call: Call, topics: Sequence[TopicUsage]) -> Values:
     return {"topics": topic_listing(call, shown), "internal": internal, "shows_internal": is_asked}
 
 
-async def _topic(call: Call) -> Values:
+async def _topic(call: PageCall) -> Values:
     api, query = call.administration, call.query
     stats = await api.topics.stats(call.topic)
     rows = backlog_rows(stats)
@@ -178,7 +180,7 @@ async def _topic(call: Call) -> Values:
     }
 
 
-async def _queue_consumers(call: Call) -> int | None:
+async def _queue_consumers(call: PageCall) -> int | None:
     """Return the count of the page Queues. The statistics also list the clients of `basic.get`."""
     usage = await call.administration.cluster.usage(call.topic)
     return next((row.queue.consumers for row in usage.topics if row.queue), None)
@@ -210,7 +212,7 @@ def _backlog_of(stats: TopicStats) -> int:
     return sum(one.backlog_messages for one in backlog_rows(stats))
 
 
-async def _storage(call: Call) -> Values:
+async def _storage(call: PageCall) -> Values:
     api = call.administration
     report = await api.topics.why_space(call.topic)
     spaces = ledgers_of(report)
@@ -249,20 +251,20 @@ def _in_namespace(given: Mapping[str, str]) -> Resource:
     return Resource(*split_namespace(given.get("namespace", "").strip()))
 
 
-async def _create(call: Call) -> Done:
+async def _create(call: PageCall) -> Done:
     made = await call.administration.topics.create(
         f"persistent://{call.namespace}/{call.text('name')}", call.number("partitions", 0)
     )
     return Done(url("topic", topic=made.name), f"Created the topic {short_name(made.name)}.")
 
 
-async def _resize(call: Call) -> Done:
+async def _resize(call: PageCall) -> Done:
     topic = await call.administration.topics.resize(call.topic, call.number("partitions", 0))
     size = counted(topic.partitions, "partition")
     return Done(url("topic", topic=topic.name), f"{short_name(topic.name)} now has {size}.")
 
 
-async def _offload(call: Call) -> Done:
+async def _offload(call: PageCall) -> Done:
     await call.administration.topics.offload(call.topic)
     return Done(url("topic", topic=call.topic), f"Started to offload {short_name(call.topic)}.")
 
@@ -274,7 +276,7 @@ def _stored(stats: TopicStats) -> str:
     return stored
 
 
-async def _ask_to_delete(call: Call) -> Question:
+async def _ask_to_delete(call: PageCall) -> Question:
     stats = await call.administration.topics.stats(call.topic)
     stored, subscriptions = _stored(stats), len(backlog_rows(stats)) - bool(stats.queue)
     queue = f"the queue {stats.queue} with its bindings, " * bool(stats.queue)
@@ -287,7 +289,7 @@ async def _ask_to_delete(call: Call) -> Question:
     )
 
 
-async def _delete(call: Call) -> Done:
+async def _delete(call: PageCall) -> Done:
     topics, notice = call.administration.topics, f"Deleted {short_name(call.topic)}."
     with suppress(MagnetarError):
         stats = await topics.stats(call.topic)
@@ -298,9 +300,9 @@ async def _delete(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("topics", ops.ClusterView.usage, _topics),
-    Page("topic", ops.Topics.stats, _topic, TOPIC),
-    Page("storage", ops.Topics.why_space, _storage, TOPIC),
+    ConsolePage("topics", ops.ClusterView.usage, _topics),
+    ConsolePage("topic", ops.Topics.stats, _topic, TOPIC),
+    ConsolePage("storage", ops.Topics.why_space, _storage, TOPIC),
 )
 ACTIONS: Final = (
     Action("create-topic", ops.Topics.create, _create, NAMESPACE),

@@ -7,9 +7,9 @@ from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     NAMESPACE,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Question,
     Values,
     url,
@@ -22,7 +22,7 @@ from magnetar.admin.pages import PageRequest
 from magnetar.admin.transaction_values import OpenTransaction
 
 
-async def _transactions(call: Call) -> Values:
+async def _transactions(call: PageCall) -> Values:
     wanted = TransactionFilter(call.text("tenant"), call.text("namespace"))
 
     async def fetch(page: PageRequest) -> Rows[OpenTransaction]:
@@ -33,13 +33,13 @@ async def _transactions(call: Call) -> Values:
     abortable = {
         namespace
         for namespace in {one.namespace for one in listing.rows}
-        if await call.may(ops.Transactions.abort, Resource.named(namespace=namespace))
+        if await call.may(ops.RoutedTransactions.abort, Resource.named(namespace=namespace))
     }
     scope = wanted.namespace or wanted.tenant
     return {"transactions": listing, "abortable": abortable, "scope": scope}
 
 
-async def _ask_to_abort(call: Call) -> Question:
+async def _ask_to_abort(call: PageCall) -> Question:
     wanted = TransactionFilter(namespace=call.namespace, transaction=call.text("id"))
     found = (await call.administration.transactions.list(wanted, PageRequest())).transactions
     one = found[0] if found else OpenTransaction(wanted.transaction, call.namespace, "", "")
@@ -59,12 +59,12 @@ async def _ask_to_abort(call: Call) -> Question:
     )
 
 
-async def _abort(call: Call) -> Done:
+async def _abort(call: PageCall) -> Done:
     await call.administration.transactions.abort(call.namespace, call.text("id"))
     return Done(url("transactions"), f"Aborted the transaction {call.text('id')}.")
 
 
-PAGES: Final = (Page("transactions", ops.Transactions.list, _transactions),)
+PAGES: Final = (ConsolePage("transactions", ops.RoutedTransactions.list, _transactions),)
 ACTIONS: Final = (
-    Action("abort-transaction", ops.Transactions.abort, _abort, NAMESPACE, _ask_to_abort),
+    Action("abort-transaction", ops.RoutedTransactions.abort, _abort, NAMESPACE, _ask_to_abort),
 )

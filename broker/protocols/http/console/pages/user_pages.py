@@ -10,9 +10,9 @@ from broker.protocols.http.console.page import (
     NAMESPACE,
     TENANT,
     Action,
-    Call,
+    ConsolePage,
     Done,
-    Page,
+    PageCall,
     Question,
     Values,
     url,
@@ -49,7 +49,7 @@ ACL_FIELDS: Final = (
 )
 
 
-async def _users(call: Call) -> Values:
+async def _users(call: PageCall) -> Values:
     scope = await choose_tenant(call, ops.Roles.list)
 
     async def fetch(page: PageRequest) -> tuple[Sequence[RoleSummary], PageInfo]:
@@ -63,7 +63,7 @@ async def _users(call: Call) -> Values:
     }
 
 
-async def _user(call: Call) -> Values:
+async def _user(call: PageCall) -> Values:
     name, namespace = call.text("name"), call.text("namespace")
     if not name:
         return {"template": "users", **await _users(call)}
@@ -103,7 +103,7 @@ async def _user(call: Call) -> Values:
     return values
 
 
-async def _answer(call: Call, role: str) -> AccessExplanation:
+async def _answer(call: PageCall, role: str) -> AccessExplanation:
     """The form has all fields, so those that the action does not take are left out."""
     action = call.text("action")
     question = AccessQuestion(
@@ -120,20 +120,20 @@ async def _answer(call: Call, role: str) -> AccessExplanation:
     )
 
 
-def _groups(call: Call) -> list[str]:
+def _groups(call: PageCall) -> list[str]:
     return [name for one in call.text("groups").split(",") if (name := one.strip())]
 
 
-def _page_of(call: Call, role: str = "") -> str:
+def _page_of(call: PageCall, role: str = "") -> str:
     """Return the user's page, in the tenant that the form's page showed."""
     return url("user", name=role or call.query.get("role"), tenant=call.query.get("view"))
 
 
-def _role(call: Call, name: str) -> str:
+def _role(call: PageCall, name: str) -> str:
     return tenant_role(call.resource.tenant, name) if call.resource.tenant else name
 
 
-async def _create(call: Call) -> Done:
+async def _create(call: PageCall) -> Done:
     users, password = call.administration.users, call.form.get("password", "")
     made = await users.create(call.resource.tenant, call.text("name"), password, _groups(call))
     login = f"{made.tenant}/{made.name}" if made.tenant else made.name
@@ -141,7 +141,7 @@ async def _create(call: Call) -> Done:
     return Done(_page_of(call, _role(call, made.name)), notice)
 
 
-async def _set_password(call: Call) -> Done:
+async def _set_password(call: PageCall) -> Done:
     name, is_rotation = call.text("name"), call.text("previous") == "keep"
     await call.administration.users.set_password(
         call.resource.tenant, name, call.form.get("password", ""), keep_previous=is_rotation
@@ -151,13 +151,13 @@ async def _set_password(call: Call) -> Done:
     return Done(_page_of(call, _role(call, name)), notice)
 
 
-async def _set_groups(call: Call) -> Done:
+async def _set_groups(call: PageCall) -> Done:
     name = call.text("name")
     await call.administration.users.set_groups(call.resource.tenant, name, _groups(call))
     return Done(_page_of(call, _role(call, name)), f"Set the groups of {name}.")
 
 
-async def _ask_to_delete(call: Call) -> Question:
+async def _ask_to_delete(call: PageCall) -> Question:
     user = await call.administration.users.get(call.resource.tenant, call.text("name"))
     return Question(
         f"Delete the user {user.name}?",
@@ -167,13 +167,13 @@ async def _ask_to_delete(call: Call) -> Question:
     )
 
 
-async def _delete(call: Call) -> Done:
+async def _delete(call: PageCall) -> Done:
     name = call.text("name")
     await call.administration.users.delete(call.resource.tenant, name)
     return Done(url("users", tenant=call.query.get("view")), f"Deleted the user {name}.")
 
 
-async def _grant(call: Call) -> Done:
+async def _grant(call: PageCall) -> Done:
     place, role, actions = call.text("place"), call.query.get("role", ""), call.text("actions")
     topic, mqtt_filter = call.text("topic"), call.text("filter")
     if actions == ADMIN:
@@ -195,7 +195,7 @@ async def _grant(call: Call) -> Done:
     return Done(_page_of(call), f"Granted {actions.replace(',', ' and ')} to {name}.")
 
 
-async def _ask_to_revoke(call: Call) -> Question:
+async def _ask_to_revoke(call: PageCall) -> Question:
     effect = "Its clients are disconnected unless another permission covers them."
     if call.query.get("acl_permission") == "deny":
         effect = "It may then do what this ACL has denied, if another permission allows that."
@@ -203,7 +203,7 @@ async def _ask_to_revoke(call: Call) -> Question:
     return Question(title, f"{effect} No messages are lost.", "Revoke")
 
 
-async def _revoke_grant(call: Call) -> Done:
+async def _revoke_grant(call: PageCall) -> Done:
     target = {"namespace": call.namespace} if call.namespace else {"tenant": call.resource.tenant}
     if call.namespace and (local := call.query.get("local", "")):
         domain = "non-persistent" if call.text("domain") == "non-persistent" else "persistent"
@@ -212,13 +212,13 @@ async def _revoke_grant(call: Call) -> Done:
     return Done(_page_of(call), "Revoked the permission.")
 
 
-async def _revoke_patterns(call: Call) -> Done:
+async def _revoke_patterns(call: PageCall) -> Done:
     patterns = call.administration.pattern_permissions
     await patterns.delete(call.namespace, call.query.get("holder", ""))
     return Done(_page_of(call), "Revoked the patterns.")
 
 
-async def _revoke_acl(call: Call) -> Done:
+async def _revoke_acl(call: PageCall) -> Done:
     fields = {name: call.query.get(f"acl_{name}", "") for name in ACL_FIELDS}
     if not all(fields.values()):  # an empty field would match all ACLs
         raise InvalidArgument("the URL does not name one ACL; use the user's page")
@@ -228,8 +228,8 @@ async def _revoke_acl(call: Call) -> Done:
 
 def _user_action(
     name: str,
-    handler: Callable[[Call], Awaitable[Done]],
-    ask: Callable[[Call], Awaitable[Question]] | None = None,
+    handler: Callable[[PageCall], Awaitable[Done]],
+    ask: Callable[[PageCall], Awaitable[Question]] | None = None,
 ) -> Action:
     """Without a tenant, the action is for a user of the cluster, and requires a superuser."""
     return Action(
@@ -244,8 +244,8 @@ def _user_action(
 
 
 PAGES: Final = (
-    Page("users", ops.ANY_ROLE, _users, TENANT, is_scope_optional=True),
-    Page("user", ops.ANY_ROLE, _user, TENANT, is_scope_optional=True),
+    ConsolePage("users", ops.ANY_ROLE, _users, TENANT, is_scope_optional=True),
+    ConsolePage("user", ops.ANY_ROLE, _user, TENANT, is_scope_optional=True),
 )
 ACTIONS: Final = (
     _user_action("create-user", _create),

@@ -5,7 +5,7 @@ from datetime import timedelta
 import aiohttp
 import pytest
 
-from broker.protocols.pulsar.errors import Code
+from broker.protocols.pulsar.errors import PulsarCode
 from magnetar import Client, ConsumerType, DeadLetterPolicy
 from magnetar.errors import InvalidArgument, SubscriptionNotFound
 from tests.broker.protocols.amqp import raw as amqp
@@ -78,7 +78,7 @@ async def test_a_connected_producer_follows_the_policy_on_delays(call, sdk):
     async with connected(call.node.pulsar_address) as raw:
         await raw.open_producer(FULL)
         raw.publish(b"refused", sequence_id=0, deliver_at_ms=IN_2100_MS)
-        assert (await raw.next("send_error"))[1].code == Code.NOT_ALLOWED
+        assert (await raw.next("send_error"))[1].code == PulsarCode.NOT_ALLOWED
 
     await set_policy(call, "delayedDelivery", delays(active=False))
     await producer.send(b"at once", deliver_after=DAY)

@@ -17,7 +17,7 @@ from broker.topic.subscriptions.host import HelperHost
 from magnetar.errors import ConnectionFailed
 
 
-class Absences:
+class AbsentConsumers:
     def __init__(self, subscription: HelperHost) -> None:
         self._subscription = subscription
         self._timers: dict[ConsumerSession, asyncio.TimerHandle] = {}

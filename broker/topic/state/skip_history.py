@@ -12,7 +12,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import Final
 
-from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_fields import FieldReader, Writer
 from broker.topic.state.record_format import RecordFormat
 
 MAX_RANGES: Final = 128
@@ -62,7 +62,7 @@ def write_ranges(out: Writer, ranges: PassedRanges) -> Writer:
     return out.ranges([one[:2] for one in ranges]).values(*(one[2] for one in ranges))
 
 
-def read_ranges(data: Reader) -> PassedRanges:
+def read_ranges(data: FieldReader) -> PassedRanges:
     return tuple((first, end, Cause(data.number())) for first, end in data.ranges())
 
 
@@ -73,7 +73,7 @@ FORMAT: Final = RecordFormat(
 )
 
 
-class Passed:
+class SkipHistory:
     """Ascending, disjoint ranges of ordinals, each with its cause."""
 
     __slots__ = ("_ranges",)

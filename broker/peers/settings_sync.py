@@ -32,7 +32,7 @@ Some differences last, such as the policies of a topic that only one cluster has
 _log = logging.getLogger(__name__)
 
 
-class Rounds:
+class PeerSettingsSync:
     """Keeps the settings of the peer of `calls` up to date."""
 
     def __init__(self, reader: OfferReader, calls: SettingsCalls, clock: Clock) -> None:

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from broker.topic.state.cursor import CHUNK_ORDINALS
-from broker.topic.state.passed import MAX_RANGES, Cause, MessagesPassed
 from broker.topic.state.progress import Progress
+from broker.topic.state.skip_history import MAX_RANGES, Cause, MessagesPassed
 from metadata.gaps import NO_GAPS
 from tests.broker.records import decode, encode
 

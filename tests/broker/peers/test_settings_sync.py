@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from broker.peers import links, rounds, settings_calls
+from broker.peers import links, settings_calls, settings_sync
 from magnetar.admin.acl_values import Acl
 from metadata.tenants import PolicyRepository
 from tests.broker.peers.calls import PeerCalls
@@ -95,7 +95,7 @@ async def test_a_revocation_passes_a_repair_that_is_stuck_in_its_first_batch(cal
         for name in names:
             await PolicyRepository(west.node._store).delete_topic(name)
         await eventually(is_stuck.is_set)
-        rounds.INTERVAL_S = 3_600  # `sites` restores it
+        settings_sync.INTERVAL_S = 3_600  # `sites` restores it
         await east.admin.policies.set(TTL, **SHOP)  # ends the wait with the former interval
         await eventually(lambda: west.admin.policies.get(**SHOP), BOTH | TTL)
 

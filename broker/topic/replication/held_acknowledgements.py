@@ -46,7 +46,7 @@ def _has_waiting_letters(part: TopicStats) -> bool:
     return any(one.backlog_messages for one in keepers) if keepers else part.messages > 0
 
 
-class Withholding:
+class HeldAcknowledgements:
     """Watches the target topics, in one task that runs while anything is withheld."""
 
     def __init__(
@@ -75,7 +75,9 @@ class Withholding:
 
     def resume(self) -> None:
         if self._withheld and (self._task is None or self._task.done()):
-            self._task = asyncio.get_running_loop().create_task(self._run(), name="withholding")
+            self._task = asyncio.get_running_loop().create_task(
+                self._run(), name="held acknowledgements"
+            )
 
     def close(self) -> None:
         if self._task is not None:
