@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import asdict, replace
-from typing import Final
+from typing import Final, override
 
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
@@ -91,6 +91,7 @@ class BookieMetrics(Collector):
     def __init__(self, node: BookieNode) -> None:
         self._node = node
 
+    @override
     def collect(self) -> Iterator[Metric]:
         storage, repair = self._node.storage, self._node.repair_status
         if not storage.serving:

@@ -7,6 +7,7 @@ bookie then enters limbo too (R17).
 
 import logging
 from collections.abc import Callable
+from typing import override
 
 from bookie.index import Index
 from bookie.ledger_state import NodeState
@@ -80,6 +81,7 @@ class Replay(LogPass):
         if files is not None:
             self._listed = parse_files(files)
 
+    @override
     def _note(self, damage: Damage, *, was_synced: bool) -> None:
         end = LogPosition(damage.start.file_id, damage.end)
         is_finished = is_run(end.file_id) or end <= self._outcome.mark
@@ -112,10 +114,12 @@ class Replay(LogPass):
             and len(self._not_indexed(record)) == len(record.header.entry_ids)
         ]
 
+    @override
     def _apply_node_state(self, state: NodeState) -> None:
         super()._apply_node_state(state)
         self._batch.node_state = self._outcome.node_state.encode()
 
+    @override
     def _apply_files(self, record: FoundRecord, *, is_synced: bool) -> None:
         super()._apply_files(record, is_synced=is_synced)
         if is_synced:

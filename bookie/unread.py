@@ -8,7 +8,7 @@ a repair or an operator ends that limbo.
 import logging
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, override
 
 from bookie.checksummed import verified, with_checksum
 from bookie.index import Index
@@ -250,11 +250,13 @@ class _SecondPass(LogPass):
         has_all_files = all(pages.file_id in files for pages in part.pages)
         return has_all_files and not (outcome.limbo or has_hidden_limbo)
 
+    @override
     def _note(self, damage: Damage, *, was_synced: bool) -> None:
         """Leave the torn end of an earlier part's tail to the pass over that part."""
         if damage.unreadable or not any(other.has_in_tail(damage) for other in self._earlier):
             super()._note(damage, was_synced=was_synced)
 
+    @override
     def _entries_to_index(self, record: FoundRecord) -> Sequence[int]:
         return self._not_indexed(record)
 

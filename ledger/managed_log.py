@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import ClassVar, Final
+from typing import ClassVar, Final, override
 
 from ledger.append import Append, OnAppended
 from ledger.chain import EndedLedger, LedgerChain, Rollover
@@ -234,6 +234,7 @@ class ManagedLog(LogPositions):
         return self._owned.owner
 
     @property
+    @override
     def record(self) -> TopicRecord:
         """The topic's record as it was last written."""
         return self._owned.record
@@ -332,6 +333,7 @@ class ManagedLog(LogPositions):
         tenant = TopicName.parse(self.record.name).tenant
         return OffloadedReader(self._offloading.store, info, info.offload, tenant)
 
+    @override
     def bytes_of(self, info: LedgerInfo) -> int:
         """Return the total size of a ledger's entries, or 0 if it is unknown.
 

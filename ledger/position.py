@@ -1,7 +1,7 @@
 """The position of an entry in a topic's log."""
 
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, override
 
 from magnetar.ids import EntryId, LedgerId
 
@@ -13,6 +13,7 @@ class Position:
     ledger_id: LedgerId
     entry_id: EntryId
 
+    @override
     def __str__(self) -> str:
         return f"{self.ledger_id}:{self.entry_id}"
 

@@ -1,6 +1,7 @@
 """The replication settings of a ledger."""
 
 from dataclasses import dataclass
+from typing import override
 
 from magnetar.errors import InvalidArgument, NotEnoughBookies
 
@@ -43,5 +44,6 @@ class Quorums:
         ensemble_size = max(self.ack_quorum, min(self.ensemble_size, writable))
         return Quorums(ensemble_size, min(self.write_quorum, ensemble_size), self.ack_quorum)
 
+    @override
     def __str__(self) -> str:
         return f"{self.ensemble_size}/{self.write_quorum}/{self.ack_quorum}"

@@ -6,7 +6,7 @@ GET  /metrics   Prometheus text
 """
 
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, override
 
 from aiohttp import web
 from prometheus_client.core import Metric
@@ -30,6 +30,7 @@ class MetadataMetrics(Collector):
     def __init__(self, store: EmbeddedStore) -> None:
         self._store = store
 
+    @override
     def collect(self) -> Iterator[Metric]:
         yield from METADATA_METRICS.families(
             {"nodes": self._store.node_count, "sessions": self._store.remote_session_count}

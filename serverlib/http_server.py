@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, override
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError, LineTooLong
@@ -49,6 +49,7 @@ class _OneLine(logging.Filter):
         super().__init__()
         self._throttle = LogThrottle()
 
+    @override
     def filter(self, record: logging.LogRecord) -> bool:
         error = record.exc_info[1] if record.exc_info else None
         if not isinstance(error, HttpProcessingError):
@@ -81,9 +82,11 @@ class _TlsSite(web.BaseSite):
         self._tls = tls
 
     @property
+    @override
     def name(self) -> str:
         return f"https://{self._address}"
 
+    @override
     async def start(self) -> None:
         await super().start()
         assert self._runner.server is not None

@@ -6,7 +6,7 @@ from copy import copy
 from dataclasses import dataclass
 from html import escape
 from itertools import chain
-from typing import Final
+from typing import Final, override
 
 from aiohttp import web
 from prometheus_client import Metric, ProcessCollector, generate_latest
@@ -36,6 +36,7 @@ td {{ padding: 0 1.5rem 0 0; vertical-align: top }}</style>
 class _One(Collector):
     family: Metric
 
+    @override
     def collect(self) -> Iterator[Metric]:
         yield self.family
 

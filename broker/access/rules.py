@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field, fields, replace
 from enum import Enum, auto
-from typing import Final, NamedTuple, Self
+from typing import Final, NamedTuple, Self, override
 
 from magnetar.topic import TopicName, check_name
 from tenants.policies import EXPIRY_SUSPENDED, TopicPolicies
@@ -210,6 +210,7 @@ class Resource:
         """Parse a tenant, a tenant/namespace or a full topic name. Raises InvalidTopicName."""
         return cls.named(topic=name) if "://" in name else cls.named(namespace=name)
 
+    @override
     def __str__(self) -> str:
         if self.topic:
             return self.topic

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
-from typing import Any, NamedTuple, overload
+from typing import Any, NamedTuple, overload, override
 from urllib.parse import unquote
 
 from broker.api.connection import Connection, TenantUse
@@ -229,6 +229,7 @@ class Principal:
         uses = self.connection.uses if self.connection else None
         return (uses and uses.get(TopicName.parse(topic).tenant)) or TenantUse()
 
+    @override
     def __str__(self) -> str:
         who = self.role or ("a broker" if self.is_broker else "an unknown client")
         token = f" with token {self.token_id}" if self.token_id else ""
@@ -374,6 +375,7 @@ class EntryIds(Sequence[MessagePosition]):
         self.ledger_id = ledger_id
         self.entry_ids = entry_ids
 
+    @override
     def __len__(self) -> int:
         return len(self.entry_ids)
 
@@ -383,6 +385,7 @@ class EntryIds(Sequence[MessagePosition]):
     @overload
     def __getitem__(self, index: slice) -> EntryIds: ...
 
+    @override
     def __getitem__(self, index: int | slice) -> MessagePosition | EntryIds:
         if isinstance(index, slice):
             return EntryIds(self.ledger_id, self.entry_ids[index])

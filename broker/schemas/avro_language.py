@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from copy import copy
 from io import BytesIO
-from typing import Any, Final, Self
+from typing import Any, Final, Self, override
 
 from avro import compatibility, io, schema
 from avro.compatibility import SchemaCompatibilityResult, SchemaCompatibilityType
@@ -37,17 +37,20 @@ class AvroDefinition(Parsed):
         self._kind = kind
         self._converts = False
 
+    @override
     def converting(self) -> Self:
         found = copy(self)
         found._converts = True
         return found
 
+    @override
     def why_unreadable(self, writer: Self, steps: Steps) -> str:
         checker = _Checker(steps, self._kind, self._converts)
         if _is_compatible(checker.get_compatibility(self._schema, writer._schema)):
             return ""
         return checker.explain(self._schema, writer._schema, ())
 
+    @override
     def decode(self, payload: bytes, steps: Steps) -> object:
         buffer = BytesIO(payload)
         value = _CountingReader(self._schema, steps).read(_Decoder(buffer))
@@ -55,6 +58,7 @@ class AvroDefinition(Parsed):
             raise ValueError("bytes follow the value")
         return value
 
+    @override
     def encode(self, value: Any, steps: Steps) -> bytes:
         return AvroWriter(steps, is_json=self._kind == "JSON").encode(self._schema, value)
 
@@ -96,6 +100,7 @@ class _Checker(compatibility.ReaderWriterCompatibilityChecker):
         self._results: dict[tuple[int, int], SchemaCompatibilityResult] = {}
         self._explained: set[tuple[int, int]] = set()
 
+    @override
     def get_compatibility(
         self, reader: Any, writer: Any, reference_token: str = "", location: object = None
     ) -> SchemaCompatibilityResult:
@@ -106,6 +111,7 @@ class _Checker(compatibility.ReaderWriterCompatibilityChecker):
             self._results[pair] = self.calculate_compatibility(reader, writer, [])
         return self._results[pair]
 
+    @override
     def calculate_compatibility(
         self, reader: Any, writer: Any, location: list[str]
     ) -> SchemaCompatibilityResult:
@@ -211,6 +217,7 @@ class _CountingReader(io.DatumReader):
         super().__init__(written)
         self._steps = steps
 
+    @override
     def read_data(self, writers_schema: Any, readers_schema: Any, decoder: Any) -> object:
         self._steps.take()
         # The library would search the reader's union for the branch, and may pick a wider type.
@@ -248,6 +255,7 @@ def _items(decoder: io.BinaryDecoder) -> Iterator[int]:
 class _Decoder(io.BinaryDecoder):
     """Refuses overlong numbers, which the library reads in quadratic time."""
 
+    @override
     def read_long(self) -> int:
         start = self.reader.tell()
         if min(self.reader.read(MAX_NUMBER_BYTES), default=0) >= 0x80:

@@ -2,7 +2,7 @@
 
 import json
 from hashlib import blake2b
-from typing import Any, Final, Self
+from typing import Any, Final, Self, override
 
 from broker.schemas.confluent.avro_names import portable
 from broker.schemas.language import Parsed, Steps, TooComplex, parse_json
@@ -125,6 +125,7 @@ class _KeyValue(Parsed):
             kind = normalized(SchemaInfo(kind, text)).type
             self._parts[part] = kind, parse(SchemaInfo(kind, text))  # as it is stored
 
+    @override
     def why_unreadable(self, writer: Self, steps: Steps) -> str:
         if self._encoding != writer._encoding:
             return f"{_ENCODING} is written as {writer._encoding}, but read as {self._encoding}"

@@ -1,7 +1,7 @@
 """The type JSON_SCHEMA. Only references inside the document are followed, so none is fetched."""
 
 from collections.abc import Iterator
-from typing import Any, Final, Self
+from typing import Any, Final, Self, override
 from urllib.parse import unquote
 
 from jsonschema import Draft202012Validator, SchemaError, validators
@@ -47,6 +47,7 @@ class JsonSchemaDefinition(Parsed):
             raise ValueError(f"$ref {reference!r} names no schema")
         return found
 
+    @override
     def why_unreadable(self, writer: Self, steps: Steps) -> str:
         return why_unreadable(self, writer, steps)
 

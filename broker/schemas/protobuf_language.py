@@ -6,7 +6,7 @@ Confluent's clients register a whole file. Its definition has an empty message n
 from base64 import b64decode
 from graphlib import TopologicalSorter
 from itertools import chain
-from typing import Any, Self
+from typing import Any, Self, override
 
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
 from google.protobuf.descriptor import FieldDescriptor
@@ -48,6 +48,7 @@ class ProtobufDefinition(Parsed):
             for one in self._messages:  # grows by the nested types
                 self._messages += [n for n in one.nested_types if not n.GetOptions().map_entry]
 
+    @override
     def why_unreadable(self, writer: Self, steps: Steps) -> str:
         if self._root and writer._root and self._root.full_name != writer._root.full_name:
             return f"message {writer._root.full_name} is read as {self._root.full_name}"
@@ -78,9 +79,11 @@ class ProtobufDefinition(Parsed):
                         pending.append((*pair, (*path, field.name)))
         return ""
 
+    @override
     def decode(self, payload: bytes, steps: Steps) -> object:
         return _fields_of(message_factory.GetMessageClass(self._root).FromString(payload), steps)
 
+    @override
     def decode_prefixed(self, payload: bytes, steps: Steps) -> object:
         assert self._file is not None
         indexes, content = split_protobuf_prefix(payload)
@@ -94,6 +97,7 @@ class ProtobufDefinition(Parsed):
             raise ValueError("the payload has fields that its own schema lacks")
         return _fields_of(message, steps)
 
+    @override
     def encode(self, value: Any, steps: Steps) -> bytes:
         try:
             message = message_factory.GetMessageClass(self._first_message())()
@@ -104,6 +108,7 @@ class ProtobufDefinition(Parsed):
         except Exception as error:  # the library raises many kinds for a wrong value
             raise Mismatch(str(error).partition("\n")[0]) from None
 
+    @override
     def position(self) -> bytes:
         return message_position(self._first_message())
 

@@ -3,6 +3,7 @@
 import re
 from dataclasses import dataclass
 from enum import Enum
+from typing import override
 
 from magnetar.errors import InvalidArgument
 
@@ -60,6 +61,7 @@ class Token:
     offset: int
     quoted: bool = False
 
+    @override
     def __str__(self) -> str:
         return "the end" if self.kind is TokenKind.END else repr(self.text)
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from typing import override
 
 from broker.selector.evaluation import Condition, condition_of
 from broker.selector.expression import Expression, FieldName, size_of, wildcards_of
@@ -29,6 +30,7 @@ class MessageFilter:
     wildcards: int = field(compare=False)
     """The total length of the LIKE patterns that contain `_`."""
 
+    @override
     def __str__(self) -> str:
         parts = []
         if self.tags is not None:

@@ -11,7 +11,7 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, override
 
 from magnetar.argument_range import check_range
 from magnetar.authentication import (
@@ -212,6 +212,7 @@ class Client(Handling, Closable):
         self._admin: Admin | None = None
 
     @opening
+    @override
     async def create_producer[Content = bytes](
         self,
         topic: str,
@@ -346,6 +347,7 @@ class Client(Handling, Closable):
         return await self._open(configured(partitioned, chain, schema), registration)
 
     @opening
+    @override
     async def subscribe[Value = Any](
         self,
         topic: Topics | None = None,
@@ -815,6 +817,7 @@ class Client(Handling, Closable):
         return Transaction(self._connections, timeout, self._transactions)
 
     @in_own_loop
+    @override
     async def close(self) -> None:
         """Stop all handlers, then close all producers, consumers, readers and connections.
 

@@ -1,7 +1,7 @@
 """Received messages. A `Message` points into its batch, and copies data only on access."""
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, override
 
 from magnetar.entry import Attribute, EntryView
 from magnetar.errors import InvalidArgument, InvalidPayload
@@ -237,6 +237,7 @@ class Message[Value = Any]:
         """The number of earlier deliveries that failed, which is 0 on the first delivery."""
         return self.entry.redelivery_count
 
+    @override
     def __repr__(self) -> str:
         return f"Message({self.message_id}, {len(self.data)} bytes)"
 

@@ -3,7 +3,7 @@
 import re
 import struct
 from dataclasses import dataclass, fields
-from typing import ClassVar
+from typing import ClassVar, override
 
 from magnetar.abridge import quoted
 from magnetar.entry.layout import MAX_MESSAGES_A_BATCH
@@ -78,6 +78,7 @@ class MessageId(_FromCluster):
             raise InvalidArgument("the data is not a serialized message id")
         return cls(*_FORMAT.unpack(data)[1:])
 
+    @override
     def __str__(self) -> str:
         return f"{self.ledger_id}:{self.entry_id}:{self.partition}:{self.batch_index}"
 

@@ -2,6 +2,7 @@
 
 import struct
 from dataclasses import dataclass
+from typing import override
 
 from magnetar.errors import InvalidArgument
 from magnetar.message_id import MessageId
@@ -64,6 +65,7 @@ class ScheduledId:
             raise InvalidArgument("the data is not a serialized scheduled id")
         return cls(*_FORMAT.unpack(data)[1:])
 
+    @override
     def __str__(self) -> str:
         return f"{_PREFIX}{self.ledger_id}:{self.entry_id}:{self.partition}:{self.batch_index}"
 

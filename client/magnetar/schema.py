@@ -27,6 +27,7 @@ from typing import (
     cast,
     get_args,
     get_origin,
+    override,
 )
 
 from magnetar.abridge import quoted
@@ -78,9 +79,11 @@ class Schema[Value = Any](ABC):
 class BytesSchema(Schema[bytes]):
     """Bytes, which are sent as they are. This is the same as giving no schema."""
 
+    @override
     def encode(self, obj: bytes) -> bytes:
         return bytes(_checked(obj, bytes, bytearray, memoryview))
 
+    @override
     def decode(self, data: bytes) -> bytes:
         return data
 
@@ -88,12 +91,15 @@ class BytesSchema(Schema[bytes]):
 class StringSchema(Schema[str]):
     """Text in UTF-8."""
 
+    @override
     def encode(self, obj: str) -> bytes:
         return _checked(obj, str).encode()
 
+    @override
     def decode(self, data: bytes) -> str:
         return data.decode()
 
+    @override
     def schema_info(self) -> SchemaInfo | None:
         return SchemaInfo("STRING")
 
@@ -124,6 +130,7 @@ class JsonSchema[Value = Any](Schema[Value]):
         self._adapter = None if self._type in (object, dict, list) else _type_adapter(self._type)
         self._losses: Any = self._adapter and PydanticLosses(self._adapter, _DUMP_OPTIONS)
 
+    @override
     def encode(self, obj: Value) -> bytes:
         if self._adapter is not None:
             _check_record(obj, self._type)
@@ -133,6 +140,7 @@ class JsonSchema[Value = Any](Schema[Value]):
         _checked(obj, self._type)
         return _plain_json(obj)
 
+    @override
     def decode(self, data: bytes) -> Value:
         if schema_id_of(data) is not None:
             data = data[ID_END:]
@@ -141,6 +149,7 @@ class JsonSchema[Value = Any](Schema[Value]):
             return cast("Value", self._adapter.validate_json(data))
         return cast("Value", _checked(json.loads(data), self._type))
 
+    @override
     def schema_info(self) -> SchemaInfo | None:
         if self._json_schema is not None:
             return SchemaInfo("JSON_SCHEMA", self._json_schema)
@@ -180,13 +189,16 @@ class ProtobufNativeSchema[Value = Any](Schema[Value]):
             )
         self._type: Any = record_cls
 
+    @override
     def encode(self, obj: Value) -> bytes:
         _checked(obj, self._type)
         return cast("bytes", self._type.SerializeToString(obj))
 
+    @override
     def decode(self, data: bytes) -> Value:
         return cast("Value", self._type.FromString(without_protobuf_prefix(data)))
 
+    @override
     def schema_info(self) -> SchemaInfo | None:
         return SchemaInfo("PROTOBUF_NATIVE", protobuf_definition(self._type.DESCRIPTOR))
 
@@ -221,6 +233,7 @@ class AvroSchema[Value = Any](Schema[Value]):
         self._written = self._definition
         self._is_lossy = LOSSY_AVRO_TYPES.search(self._text) is not None
 
+    @override
     def encode(self, obj: Value) -> bytes:
         record: object = obj
         if self._adapter is not None:
@@ -236,6 +249,7 @@ class AvroSchema[Value = Any](Schema[Value]):
             check_avro(record, self._avro.schemaless_reader(buffer, self._definition))
         return buffer.getvalue()
 
+    @override
     def decode(self, data: bytes) -> Value:
         wanted = None if self._written is self._definition else self._definition
         record = self._avro.schemaless_reader(buffer := BytesIO(data), self._written, wanted)
@@ -245,6 +259,7 @@ class AvroSchema[Value = Any](Schema[Value]):
             )
         return cast("Value", self._adapter.validate_python(record) if self._adapter else record)
 
+    @override
     def schema_info(self) -> SchemaInfo | None:
         return SchemaInfo("AVRO", self._text)
 
@@ -282,9 +297,11 @@ class Undecodable(Schema):
     def __init__(self, reason: str) -> None:
         self._reason = reason
 
+    @override
     def encode(self, obj: object) -> bytes:
         raise TypeError(self._reason)
 
+    @override
     def decode(self, data: bytes) -> object:
         raise InvalidPayload(f"cannot decode the payload: {self._reason}")
 
@@ -295,6 +312,7 @@ class AlreadyEncoded(BytesSchema):
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
 
+    @override
     def schema_info(self) -> SchemaInfo | None:
         return info_of(self._schema)
 
@@ -302,6 +320,7 @@ class AlreadyEncoded(BytesSchema):
 class _MixedJson(JsonSchema):
     """JSON for a list or dict of an unknown type, which may hold dataclasses or models."""
 
+    @override
     def encode(self, obj: object) -> bytes:
         def plain(one: object) -> object:
             kind: Any = type(one)
@@ -319,9 +338,11 @@ class _Constrained(Schema):
     def __init__(self, schema: Schema, kind: object) -> None:
         self._schema, self._adapter = schema, _type_adapter(kind)
 
+    @override
     def encode(self, obj: object) -> bytes:
         return self._schema.encode(obj)
 
+    @override
     def decode(self, data: bytes) -> object:
         return self._adapter.validate_python(self._schema.decode(data))
 

@@ -3,7 +3,7 @@
 import re
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidTopicName
@@ -104,6 +104,7 @@ class TopicName:
     def _with_local(self, local: str) -> TopicName:
         return TopicName(self.persistent, self.tenant, self.namespace, local)
 
+    @override
     def __str__(self) -> str:
         return self.full
 

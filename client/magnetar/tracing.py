@@ -7,7 +7,7 @@ semantic conventions for messaging.
 from collections import OrderedDict
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
-from typing import Final
+from typing import Final, override
 
 try:
     from opentelemetry import context, propagate, trace
@@ -50,6 +50,7 @@ class Tracing(ProducerInterceptor, ConsumerInterceptor):
         interceptor copies the message.
         """
 
+    @override
     def before_send(self, topic: str, message: OutgoingMessage) -> OutgoingMessage:
         """Start a `send` span, and add its context to the message's properties.
 
@@ -69,6 +70,7 @@ class Tracing(ProducerInterceptor, ConsumerInterceptor):
                 self._sending.popitem(last=False)
         return message._replace(properties=properties)
 
+    @override
     def on_acknowledged(
         self,
         topic: str,
@@ -87,6 +89,7 @@ class Tracing(ProducerInterceptor, ConsumerInterceptor):
             span.set_status(trace.StatusCode.ERROR, str(error))
         span.end()
 
+    @override
     def before_receive(self, consumer: Consumer, message: Message) -> Message:
         """Record a `receive` span in the sender's trace."""
         with self._span("receive", message) as span:

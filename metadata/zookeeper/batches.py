@@ -8,7 +8,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, override
 
 from kazoo.exceptions import UnimplementedError
 from kazoo.protocol.serialization import Transaction
@@ -149,9 +149,11 @@ class WriteBatches(_Batches):
     A `multi` is atomic, so one refused write rolls back the others. Each is then sent again alone.
     """
 
+    @override
     def _request(self, operations: list[Any]) -> Any:
         return Transaction(operations)
 
+    @override
     def _settle(self, batch: list[Call], outcomes: Any, error: BaseException | None) -> None:
         rolled_back = error is None and any(isinstance(one, Exception) for one in outcomes)
         for call in batch:
@@ -167,9 +169,11 @@ class ReadBatches(_Batches):
     max_calls = 32
     """Fewer than for writes, because the size of the response is not known in advance."""
 
+    @override
     def _request(self, operations: list[Any]) -> Any:
         return operations[0] if len(operations) == 1 else MultiRead(operations)
 
+    @override
     def _settle(self, batch: list[Call], outcomes: Any, error: BaseException | None) -> None:
         if isinstance(error, UnimplementedError):
             self.max_calls = 1

@@ -18,7 +18,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, override
 
 from magnetar.errors import CorruptRecord, DiskFailure
 from magnetar.runtime.disk import AppendFile, ByteRange, DiskFull, OnAppended, OutOfResources
@@ -170,15 +170,18 @@ class FileAppendFile(AppendFile):
         descriptors.used(self)
 
     @property
+    @override
     def name(self) -> str:
         """The file's name, relative to the disk's root."""
         return self._name
 
     @property
+    @override
     def size_bytes(self) -> int:
         """The file's length after the last completed append, without the zeros behind it."""
         return self._size_bytes
 
+    @override
     def start_append(self, parts: Sequence[Buffer], on_done: OnAppended) -> None:
         """Hand the write to the disk's thread."""
         self._begin_write()
@@ -190,6 +193,7 @@ class FileAppendFile(AppendFile):
             self._size_bytes = end
         on_done(error)
 
+    @override
     def read_at(self, offset: int, length: int) -> bytes:
         """Read `length` bytes at `offset`, or fewer if the file ends first.
 
@@ -200,6 +204,7 @@ class FileAppendFile(AppendFile):
         except OSError as error:
             raise self._unreadable(offset, error) from error
 
+    @override
     async def read_ranges(
         self, ranges: Sequence[ByteRange], *, urgent: bool = False
     ) -> list[bytes]:
@@ -222,6 +227,7 @@ class FileAppendFile(AppendFile):
         kind = OutOfResources if error.errno in _EXHAUSTED else CorruptRecord
         return kind(f"cannot read {self._name} at offset {offset}: {error}")
 
+    @override
     async def truncate_and_sync(self, length: int) -> None:
         """Truncate the file to `length` bytes, durably. Raises DiskFailure."""
 
@@ -236,6 +242,7 @@ class FileAppendFile(AppendFile):
             self._end_write()
         self._size_bytes = length
 
+    @override
     def close(self) -> None:
         """Close the descriptor. No other call may be in progress."""
         self._writes = 0

@@ -17,7 +17,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from functools import partial
-from typing import Final, cast
+from typing import Final, cast, override
 
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Accept, Address, Buffer, FrameLink, OnClosed, OnFrame
@@ -160,6 +160,7 @@ class TcpLink(asyncio.Protocol):
 
     # asyncio.Protocol
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transports are not subclasses of asyncio.Transport.
         self._transport = cast(asyncio.Transport, transport)
@@ -168,6 +169,7 @@ class TcpLink(asyncio.Protocol):
         self._peer = str(Address(*name[:2])) if isinstance(name, tuple) else str(name)
         _keep_alive(transport.get_extra_info("socket"))
 
+    @override
     def data_received(self, data: bytes) -> None:
         if self._closed:
             return
@@ -185,13 +187,16 @@ class TcpLink(asyncio.Protocol):
                 return
         self._deliver_frames(view)
 
+    @override
     def pause_writing(self) -> None:
         self._paused = True
 
+    @override
     def resume_writing(self) -> None:
         self._paused = False
         self._release_drained()
 
+    @override
     def connection_lost(self, exception: Exception | None) -> None:
         self._closed = True
         self._release_drained()
@@ -393,6 +398,7 @@ class _OpenedLink(TcpLink):
         super().__init__(max_frame_bytes, lambda _: None)
         self._callbacks = on_frame, on_closed
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self.on_frame, self.on_closed = self._callbacks
@@ -406,6 +412,7 @@ class _AcceptedLink(TcpLink):
         self._links = links
         self._accept = accept
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self._links[self] = None

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, override
 from urllib.parse import SplitResult, urlsplit
 
 from broker.access.fair_checks import FairChecks
@@ -64,6 +64,7 @@ class LdapProvider(PasswordProvider):
     def accepts(self, credentials: Credentials) -> bool:
         return bool(credentials.password)  # an empty password binds anonymously
 
+    @override
     async def identify(self, credentials: Credentials, peer: str = "") -> Identity | None:
         with self._checks.admitted("", peer, credentials.username) as source:
             return await self._checks.run("", partial(self._check, credentials), source)

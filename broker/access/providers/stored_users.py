@@ -3,6 +3,7 @@
 import hmac
 from collections.abc import Callable, Sequence
 from functools import cache, partial
+from typing import override
 
 from broker.access.fair_checks import FairChecks, tenant_of
 from broker.access.providers import PasswordProvider
@@ -36,6 +37,7 @@ class StoredUsersProvider(PasswordProvider):
     def version(self) -> object:
         return self._users.version
 
+    @override
     async def identify(self, credentials: Credentials, peer: str = "") -> Identity | None:
         tenant = credentials.tenant or DEFAULT_TENANT
         named = credentials.username.rpartition("/")[0] or tenant

@@ -4,6 +4,7 @@ import hmac
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import override
 
 from broker.access.fair_checks import FairChecks
 from broker.access.providers import WRONG_PASSWORD, PasswordProvider
@@ -44,6 +45,7 @@ class UsersFileProvider(PasswordProvider):
             return None
         return status.st_mtime_ns, status.st_size, status.st_ino
 
+    @override
     async def identify(self, credentials: Credentials, peer: str = "") -> Identity | None:
         with self._checks.admitted("", peer, credentials.username) as source:
             return await self._checks.run("", partial(self._check, credentials), source)

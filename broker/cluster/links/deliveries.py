@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import override
 
 from broker.api.requests import Delivery
 from broker.cluster.links.link_pb2 import Response
@@ -19,6 +20,7 @@ class Deliveries(Unencoded):
     size_bytes: int
     """The size that the consumer's credit reports as received."""
 
+    @override
     def encode(self) -> Response:
         response = Response(consumer=self.consumer)
         for one, is_redelivered in zip(self.entries, self.redelivered, strict=True):

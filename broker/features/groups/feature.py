@@ -7,7 +7,7 @@ which it translates for other clusters.
 
 from collections.abc import Iterator
 from functools import cached_property, partial
-from typing import Final
+from typing import Final, override
 
 from broker.features.groups import records
 from broker.features.groups.api import NO_OFFSET, MirroredOffset
@@ -119,6 +119,7 @@ class Groups(TopicFeature):
         end = self._topic.log.end_ordinal
         return {name: at for name, at in self.lag_starts.offsets.items() if at > end}
 
+    @override
     def restore(
         self, record: GroupRecord | GroupPositioned | GroupPassed | LagStarted | OffsetsPending
     ) -> None:
@@ -139,12 +140,14 @@ class Groups(TopicFeature):
             case _:
                 self._store.apply(record)
 
+    @override
     def snapshot(self) -> Iterator[FeatureRecord]:
         yield from self.positions.values()
         yield from self.lag_starts.snapshot()
         yield from self._passed.values()
         yield from self._store.snapshot()
 
+    @override
     def holds(self) -> Iterator[Hold]:
         policies = self._topic.policies
         evicts = policies.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST
@@ -160,6 +163,7 @@ class Groups(TopicFeature):
             if name not in offsets:
                 yield Hold(GROUP, name, 0, keeps=False, counted_from=offset, is_assumed=True)
 
+    @override
     def backlog(self) -> KindBacklog | None:
         """Return the total backlog of the groups that read this partition, or None without groups.
 
@@ -179,23 +183,28 @@ class Groups(TopicFeature):
         return KindBacklog(GROUP.code, total, unattended, is_upper_bound)
 
     @property
+    @override
     def in_use(self) -> bool:
         return bool(self.share_members or (self.coordinator and self.coordinator.in_use))
 
     @property
+    @override
     def prevents_deletion(self) -> str:
         return "it stores consumer groups" if self._store.commits else ""
 
     @staticmethod
+    @override
     def is_needed(log: TopicLog, replication: ReplicationState) -> bool:
         return bool(replication.groups)
 
+    @override
     def loaded(self) -> None:
         self.commits.sample([*self.positions, *self.lag_starts.offsets])
         if self._store.names or self._store.unmirrored:
             self.open_coordinator()
         self._translate_soon()
 
+    @override
     def policies_changed(self) -> None:
         self._translate_soon()
 
@@ -205,6 +214,7 @@ class Groups(TopicFeature):
         if has_cursors or (self.positions and topic.policies.replicate_subscriptions):
             self._context.on_commit()
 
+    @override
     def maintain(self) -> None:
         self.lag_starts.maintain()
         self.commits.sample([*self.positions, *self.lag_starts.offsets])
@@ -212,10 +222,12 @@ class Groups(TopicFeature):
         if self.coordinator is not None:
             self.coordinator.maintain()
 
+    @override
     def deadlines_ms(self) -> Iterator[int]:
         if self.coordinator is not None:
             yield from (due_ms for _, due_ms in self.coordinator.deadlines())
 
+    @override
     def close(self, error: MagnetarError) -> None:
         if self.coordinator is not None:
             self.coordinator.close(error)

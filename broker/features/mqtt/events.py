@@ -5,7 +5,7 @@ Only a link to another broker encodes the events. events.proto describes their f
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, override
 
 from broker.cluster.links.link_pb2 import Response
 from broker.cluster.links.unencoded import Unencoded
@@ -169,5 +169,6 @@ def decode_events(data: bytes) -> list[Event]:
 class OwnerEvents(Unencoded):
     events: list[Event]
 
+    @override
     def encode(self) -> Response:
         return Response(mqtt_events=encode_events(self.events))

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, override
 
 from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.state import records
@@ -70,6 +70,7 @@ class Mqtt(TopicFeature):
         return 0 if self.coordinator is None else self.coordinator.connections
 
     @property
+    @override
     def consumers(self) -> int:
         return 0 if self.coordinator is None else self.coordinator.consumers
 
@@ -86,6 +87,7 @@ class Mqtt(TopicFeature):
             stats, consumers=self.consumers, total_backlog_messages=self.backlog().messages
         )
 
+    @override
     def backlog(self) -> KindBacklog:
         count_from = partial(stored_from, self.store, self._topic.log.gaps, self._topic.owed.runs)
         total = unattended = 0
@@ -95,24 +97,29 @@ class Mqtt(TopicFeature):
                 unattended += messages
         return KindBacklog(MQTT_SESSION.code, total, unattended)
 
+    @override
     def restore(self, record: MqttChanged) -> None:
         if not self._has_records:
             retained = self._topic.log.managed.record.retained
             self._has_records, self.store = True, MqttStore(record.routed_ordinal, retained)
         self.store.restore(record)
 
+    @override
     def snapshot(self) -> list[MqttChanged]:
         return self.store.snapshot()
 
     @property
+    @override
     def used_below(self) -> int:
         return max(self.store.routed_ordinal, self.store.retained.covered)
 
+    @override
     def holds(self) -> list[Hold]:
         if not self._holds:
             self.refresh_holds()
         return self._holds
 
+    @override
     def refresh_holds(self) -> None:
         """Recompute the holds from the sessions that are furthest behind.
 
@@ -129,6 +136,7 @@ class Mqtt(TopicFeature):
     def _behind(self) -> list[Behind]:
         return sessions_behind(self.store, self._topic.log.gaps, self._topic.owed.runs)
 
+    @override
     def owed(self) -> Owed:
         from broker.features.mqtt.dispatch.owed import OwedToSessions  # late, like the coordinator
 
@@ -136,25 +144,31 @@ class Mqtt(TopicFeature):
         return OwedToSessions(self._topic.name, self.store, self._context.clock.wall_ms())
 
     @property
+    @override
     def in_use(self) -> bool:
         return self.coordinator is not None and self.coordinator.in_use
 
     @property
+    @override
     def prevents_deletion(self) -> str:
         count = self.store.retained.messages
         return f"it has {count:,} retained MQTT messages" if count else ""
 
     @staticmethod
+    @override
     def is_needed(log: TopicLog, replication: ReplicationState) -> bool:
         return bool(log.managed.record.retained.ledgers)
 
+    @override
     def loaded(self) -> None:
         self.open_coordinator()
 
     @staticmethod
+    @override
     def follows_peers(log: TopicLog) -> bool:
         return log.managed.persistent
 
+    @override
     async def expect_copy(self) -> None:
         """Start routing before a peer cluster's messages are stored.
 
@@ -165,26 +179,32 @@ class Mqtt(TopicFeature):
             await self.open_coordinator().store_position()
             self._has_records = True
 
+    @override
     def wake(self) -> None:
         if self.coordinator is not None:
             self.coordinator.wake()
 
+    @override
     def policies_changed(self) -> None:
         if self.coordinator is not None:
             self.coordinator.follow_policies()
 
+    @override
     def messages_erased(self) -> None:
         if self.coordinator is not None:
             self.coordinator.read_again()
 
+    @override
     async def truncated(self) -> None:
         if self.coordinator is not None:
             await self.coordinator.retained.forget_lost()
 
+    @override
     def maintain(self) -> None:
         if self.coordinator is not None:
             self.coordinator.maintain()
 
+    @override
     def deadlines_ms(self) -> Iterator[int]:
         yield from self.store.retained.deadlines_ms()
         if not self._topic.policies.expiry_suspended:
@@ -192,10 +212,12 @@ class Mqtt(TopicFeature):
                 if not session.share:
                     yield session.opened.offline_ms + 1000 * session.opened.expiry_s
 
+    @override
     async def hand_off(self) -> None:
         if self.coordinator is not None:
             await self.coordinator.hand_off()
 
+    @override
     def close(self, error: MagnetarError) -> None:
         if self.coordinator is not None:
             self.coordinator.close(error)

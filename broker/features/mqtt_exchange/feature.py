@@ -5,7 +5,7 @@ import logging
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, override
 
 from broker.cluster.links.session import LinkSession
 from broker.features.mqtt.feature import Mqtt
@@ -44,6 +44,7 @@ class MqttExchange(TopicFeature):
         self._is_writing = False
 
     @staticmethod
+    @override
     def is_needed(log: TopicLog, replication: ReplicationState) -> bool:
         """Return whether this is a persistent topic named `mqtt`.
 
@@ -51,12 +52,15 @@ class MqttExchange(TopicFeature):
         """
         return log.managed.persistent and log.managed.record.name.endswith(f"/{DEFAULT_TOPIC}")
 
+    @override
     def restore(self, record: Forwarded) -> None:
         self._position, self._durable_ordinal = record, record.ordinal or 0
 
+    @override
     def snapshot(self) -> list[Forwarded]:
         return [] if self._position.ordinal is None else [self._position]
 
+    @override
     def holds(self) -> Iterator[Hold]:
         if self._position.ordinal is not None:
             yield Hold(EXCHANGE, JOINED_EXCHANGE, self._durable_ordinal)
@@ -74,14 +78,17 @@ class MqttExchange(TopicFeature):
         return "" if self._forwarder is None else self._forwarder.problem
 
     @property
+    @override
     def in_use(self) -> bool:
         return bool(self.sessions or self._waiting_messages)
 
     @property
+    @override
     def prevents_deletion(self) -> str:
         count = self._waiting_messages
         return f"it has {count:,} messages that wait for {JOINED_EXCHANGE}" if count else ""
 
+    @override
     def loaded(self) -> None:
         """Without a stored position, start where the stored routing of MQTT messages ends.
 
@@ -92,17 +99,21 @@ class MqttExchange(TopicFeature):
         ordinal = None if mqtt is None else mqtt.stored_ordinal
         self._follow(self._topic.log.end_ordinal if ordinal is None else ordinal)
 
+    @override
     def policies_changed(self) -> None:
         self._follow(self._topic.log.end_ordinal)
 
+    @override
     def maintain(self) -> None:
         """Start forwarding, if that had to wait for the end of an upgrade."""
         self.policies_changed()
 
+    @override
     def wake(self) -> None:
         if self._forwarder is not None:
             self._forwarder.wake()
 
+    @override
     async def hand_off(self) -> None:
         """Store the position after the copies in flight, so that the next owner repeats none."""
         if self._forwarder is not None:
@@ -111,6 +122,7 @@ class MqttExchange(TopicFeature):
                     await self._forwarder.finish()
                     await self.confirm_ownership()
 
+    @override
     def close(self, error: MagnetarError) -> None:
         self._stop()
         for session in [*self.sessions]:

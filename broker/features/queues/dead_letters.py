@@ -7,6 +7,7 @@ import asyncio
 from collections import deque
 from dataclasses import dataclass
 from functools import partial
+from typing import override
 
 from broker.features.queues.backlogs import QueueBacklogs
 from broker.features.queues.context import QueueContext, QueueHost
@@ -82,6 +83,7 @@ class ExchangeDeadLetters(DeadLetters):
             self._task.cancel()
         self._backlogs.close()
 
+    @override
     def forward(
         self,
         subscription: str,

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
+from typing import override
 
 from broker.api.requests import SubscriptionKind
 from broker.features.queues import records
@@ -34,16 +35,20 @@ class Queues(TopicFeature):
         self.own: OwnedQueue | None = None
         self.coordinator: TopologyCoordinator | None = None
 
+    @override
     def restore(self, record: QueueRecord) -> None:
         self._store.apply(record)
 
+    @override
     def snapshot(self) -> Iterator[QueueRecord]:
         return self._store.snapshot()
 
     @property
+    @override
     def in_use(self) -> bool:
         return any(one.in_use for one in (self.own, self.coordinator) if one is not None)
 
+    @override
     def loaded(self) -> None:
         subscription = self._topic.state.subscriptions.get(SUBSCRIPTION)
         if self._store.own.queue and subscription:
@@ -56,25 +61,30 @@ class Queues(TopicFeature):
         self.own.start()
         return self.own
 
+    @override
     def wake(self) -> None:
         if self.own is not None:
             self.own.wake()
 
+    @override
     def policies_changed(self) -> None:
         for one in (self.own, self.coordinator):
             if one is not None:
                 one.follow_policies()
 
+    @override
     def maintain(self) -> None:
         if self.own is not None:
             self.own.maintain()
         if self.coordinator is not None:  # a change may have waited for the end of an upgrade
             self.coordinator.follow_policies()
 
+    @override
     def deadlines_ms(self) -> Iterator[int]:
         if self.own is not None and self.own.awaits_rules:
             yield 0
 
+    @override
     def close(self, error: MagnetarError) -> None:
         for one in (self.own, self.coordinator):
             if one is not None:
@@ -145,6 +155,7 @@ class Queues(TopicFeature):
         )
         return self._store.own.owns_topic and not has_others
 
+    @override
     def subscription_deleted(self, subscription: Subscription) -> None:
         if self.own is not None and self.own.subscription is subscription:
             error = TopicNotFound(f"queue {quoted(self.own.queue.name)} was deleted")

@@ -5,6 +5,7 @@ See `broker.topic.state.transaction_state`.
 """
 
 from collections.abc import Iterator
+from typing import override
 
 from broker.api.transactions import shown
 from broker.features.groups.feature import Groups
@@ -59,43 +60,53 @@ class TransactionFeature(TopicFeature):
             self._ids = TransactionalIds(self.open_coordinator())
         return self._ids
 
+    @override
     def restore(self, record: CoordinatorRecord) -> None:
         self.store.apply(record)
 
+    @override
     def snapshot(self) -> Iterator[CoordinatorRecord]:
         return self.store.snapshot()
 
+    @override
     def holds(self) -> Iterator[Hold]:
         for transaction_id in self.store.unfinished:  # they need the topic, but no message
             yield Hold(TRANSACTION, shown(transaction_id), self._topic.log.end_ordinal)
 
     @property
+    @override
     def in_use(self) -> bool:
         return bool(self.store.unfinished)
 
     @staticmethod
+    @override
     def is_needed(log: TopicLog, replication: ReplicationState) -> bool:
         return bool(log.transactions.open)
 
+    @override
     def loaded(self) -> None:
         if self._topic.log.transactions.open:
             self.open_participant()
         if self.store.unfinished or self.store.producers:
             self.open_transactional_ids()
 
+    @override
     def maintain(self) -> None:
         if self._ids is not None:
             self._ids.maintain()
 
+    @override
     def deadlines_ms(self) -> Iterator[int]:
         retention_ms = self._context.limits.transactional_id_retention_ms
         for producer in self.store.producers.values():
             yield producer.used_ms + retention_ms
 
+    @override
     async def hand_off(self) -> None:
         if self._coordinator is not None:
             self._coordinator.write_finished()
 
+    @override
     def close(self, error: MagnetarError) -> None:
         for one in (self._participant, self._coordinator):
             if one is not None:

@@ -6,7 +6,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
-from typing import Any, Final, NoReturn, cast
+from typing import Any, Final, NoReturn, cast, override
 
 from broker.api.refusal import Refusal
 from broker.features.queues.context import future_of
@@ -69,6 +69,7 @@ class AmqpConnection(asyncio.Protocol):
         """The method that is being handled."""
         self._limit: asyncio.Timeout | None = None
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._received = ReadBuffer(self._transport)
@@ -79,6 +80,7 @@ class AmqpConnection(asyncio.Protocol):
         )
         self._task.add_done_callback(self._ended)
 
+    @override
     def data_received(self, data: bytes) -> None:
         self._silent_beats = 0
         memory = self._context.broker.memory
@@ -86,9 +88,11 @@ class AmqpConnection(asyncio.Protocol):
         if self._received.add(data, ahead_bytes):
             self._client.changed.wake()
 
+    @override
     def pause_writing(self) -> None:
         self._client.is_write_paused = True
 
+    @override
     def resume_writing(self) -> None:
         """Give the consumers credit again, because the socket has room."""
         self._client.is_write_paused = False
@@ -97,6 +101,7 @@ class AmqpConnection(asyncio.Protocol):
         for channel in self._channels.values():
             channel.consuming.offer()
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         """Allow `CLOSE_TIMEOUT_S` for handling the frames that have already arrived."""
         self._is_lost = self._client.is_write_paused = True

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from typing import override
 
 from broker.protocols.amqp.connection import AmqpConnection
 from broker.protocols.handler import HandlerContext
@@ -15,5 +16,6 @@ class AmqpHandler(TcpHandler):
 
     protocol = AMQP
 
+    @override
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:
         return partial(AmqpConnection, context, self.connections)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
-from typing import Any, Final
+from typing import Any, Final, override
 
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
@@ -188,6 +188,7 @@ class BrokerMetrics(Collector):
         self._others = others
         self._context = context
 
+    @override
     def collect(self) -> Iterator[Metric]:
         context = self._context()
         if context is None:

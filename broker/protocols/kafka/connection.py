@@ -5,7 +5,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final, cast, override
 
 from broker.protocols.handler import HandlerContext
 from broker.protocols.kafka.acls import Acls
@@ -110,6 +110,7 @@ class KafkaConnection(asyncio.Protocol):
         """A Produce request that the turn has begun, and that the task must finish."""
         self._small_bytes = min(self._limits.max_request_bytes, SMALL_REQUEST_BYTES)
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._received = ReadBuffer(self._transport)
@@ -130,6 +131,7 @@ class KafkaConnection(asyncio.Protocol):
         )
         self._task.add_done_callback(self._ended)
 
+    @override
     def data_received(self, data: bytes) -> None:
         received = self._received
         if self._awaits_request and not received and len(data) <= self._small_bytes:
@@ -179,14 +181,17 @@ class KafkaConnection(asyncio.Protocol):
         elif not pending.progress.missing:
             self._respond()
 
+    @override
     def pause_writing(self) -> None:
         self._is_write_paused = True
 
+    @override
     def resume_writing(self) -> None:
         self._is_write_paused = False
         self._unsent.clear()
         self._changed.wake()
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel the current request, unless it is a produce request without acks."""
         self._is_lost = True

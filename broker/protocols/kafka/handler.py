@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from typing import override
 
 from broker.protocols.handler import HandlerContext
 from broker.protocols.kafka.connection import KafkaConnection
@@ -16,5 +17,6 @@ class KafkaHandler(TcpHandler):
 
     protocol = KAFKA
 
+    @override
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:
         return partial(KafkaConnection, context, self.connections, ProduceTurn())

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from typing import Final, cast
+from typing import Final, cast, override
 
 from broker.access.rules import CONSUME, PRODUCE, Resource
 from broker.api.connection import TenantUse
@@ -103,6 +103,7 @@ class MqttConnection(asyncio.Protocol):
         """What topic aliases have added to the packets of the last call of `_handle_packets`."""
         self._next_turn: asyncio.Handle | None = None
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the time limit for the login."""
         self._transport = cast("asyncio.Transport", transport)
@@ -118,6 +119,7 @@ class MqttConnection(asyncio.Protocol):
 
     # --- the end
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         """Report an abnormal disconnect, unless the packets that were read ahead may end well."""
         self._is_lost = True
@@ -189,6 +191,7 @@ class MqttConnection(asyncio.Protocol):
 
     # --- from the client
 
+    @override
     def data_received(self, data: bytes) -> None:
         """Handle the complete packets. A first byte that is a capital letter means WebSocket."""
         self._heard_s = self._loop.time()
@@ -499,9 +502,11 @@ class MqttConnection(asyncio.Protocol):
             self._link.submit(self._number, Event(Event.CREDIT, 0, self._taken_bytes))
             self._taken_bytes = 0
 
+    @override
     def pause_writing(self) -> None:
         self._is_write_paused = True
 
+    @override
     def resume_writing(self) -> None:
         """Return the credit that was withheld while the socket was full."""
         self._is_write_paused = False

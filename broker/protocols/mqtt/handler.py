@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from typing import override
 
 from broker.protocols.handler import HandlerContext
 from broker.protocols.mqtt.connection import MqttConnection
@@ -15,5 +16,6 @@ class MqttHandler(TcpHandler):
 
     protocol = MQTT
 
+    @override
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:
         return partial(MqttConnection, context.broker, self.connections)

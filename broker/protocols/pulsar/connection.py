@@ -4,7 +4,7 @@ import asyncio
 import logging
 import re
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, override
 
 from broker.api.connection import MAX_TEXT_CHARACTERS
 from broker.protocols.handler import HandlerContext
@@ -54,6 +54,7 @@ class PulsarConnection(asyncio.Protocol):
         self._commands: dict[str, Callable[[Any], None]] = {"connect": self._connect}
         self._is_connected = self._has_received = False
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.client = client = PulsarClient(self._context, transport)  # type: ignore[arg-type]
         self._login = login = ConnectionLogin(client, certificate_of(transport))
@@ -65,6 +66,7 @@ class PulsarConnection(asyncio.Protocol):
         self._connections.add(client)
         client.spawn(self._keep_alive())
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self._connections.discard(self.client)
         self.client.closed()
@@ -73,11 +75,13 @@ class PulsarConnection(asyncio.Protocol):
         self._watches.connection_lost()
         free_when_unused(self, self.client)
 
+    @override
     def resume_writing(self) -> None:
         """Resume delivery, because the socket has room."""
         self.client.unsent.clear()
         self.client.drained()
 
+    @override
     def data_received(self, data: bytes) -> None:
         """Handle the complete commands. An invalid or unexpected one drops the connection."""
         self._has_received = True

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from typing import override
 
 from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar.connection import PulsarConnection
@@ -17,6 +18,7 @@ class PulsarHandler(TcpHandler):
 
     protocol = PULSAR
 
+    @override
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:
         seeks, guesses = Seeks(MAX_SEEKS), Guesses(MAX_GUESSES)
         return partial(PulsarConnection, context, seeks, guesses, self.connections)

@@ -1,7 +1,7 @@
 """Removes Confluent's prefix for a consumer with a schema, which would decode it as the value."""
 
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 from broker.schemas.confluent.subjects import SubjectContext, versions_in
 from broker.schemas.registry import UNKNOWN_VERSION
@@ -120,11 +120,14 @@ class Unprefixed(EntryView):
         with suppress(ValueError):  # the consumer then fails to parse it
             self._changed[index] = without_protobuf_prefix(payload), writer.version
 
+    @override
     def payload(self, index: int) -> bytes:
         return self._changed[index][0] if index in self._changed else super().payload(index)
 
+    @override
     def payloads(self) -> list[bytes]:
         return [*map(self.payload, range(self.count))] if self._changed else super().payloads()
 
+    @override
     def schema_version(self, index: int) -> int:
         return self._changed[index][1] if index in self._changed else super().schema_version(index)

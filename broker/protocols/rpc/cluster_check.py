@@ -1,6 +1,6 @@
 """Refuses the calls that are meant for another cluster, whose broker had this address before."""
 
-from typing import Any
+from typing import Any, override
 
 import grpc
 
@@ -14,6 +14,7 @@ class ClusterCheck(grpc.GenericRpcHandler):
     def __init__(self, cluster_id: str) -> None:
         self._cluster_id = cluster_id
 
+    @override
     def service(self, handler_call_details: grpc.HandlerCallDetails) -> Any:
         headers = dict(handler_call_details.invocation_metadata or ())
         if headers.get(CLUSTER_ID_HEADER, self._cluster_id) == self._cluster_id:

@@ -1,7 +1,7 @@
 """Logs the clients that still connect without TLS, so that operators know when to require TLS."""
 
 from inspect import iscoroutinefunction
-from typing import Any
+from typing import Any, override
 
 import grpc
 
@@ -21,6 +21,7 @@ class PlainClientLog(grpc.aio.ServerInterceptor):
     def __init__(self, tls: Tls) -> None:
         self._tls = tls
 
+    @override
     async def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
         handler = await continuation(handler_call_details)
         for kind in CALL_KINDS:

@@ -2,7 +2,7 @@
 
 import logging
 from random import Random
-from typing import Any
+from typing import Any, override
 
 import grpc
 
@@ -19,6 +19,7 @@ class WithRequestIds(grpc.GenericRpcHandler):
         self._handlers = handlers
         self._random = random
 
+    @override
     def service(self, handler_call_details: grpc.HandlerCallDetails) -> Any:
         handler = self._handlers.service(handler_call_details)
         if handler is None:

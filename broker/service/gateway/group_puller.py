@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, override
 
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
@@ -31,6 +31,7 @@ class GroupPuller(PullConsumer[bytes]):
     all_topics: Callable[[], Awaitable[Sequence[str]]] | None = None
     """Lists the topics whose partitions take part, if the member takes several in turn."""
 
+    @override
     async def _pull(self, max_messages: int, wait_millis: int, max_bytes: int) -> list[Message]:
         now_s = self._connections.clock.monotonic_s
         end_s, late_reports = now_s() + wait_millis / 1000, 0

@@ -11,7 +11,7 @@ from copy import copy
 from dataclasses import dataclass, field
 from datetime import timedelta
 from itertools import chain
-from typing import Final
+from typing import Final, override
 
 from broker.api.half_messages import is_held
 from broker.service.gateway.values import Overloaded, PartlyStored, Published, PublishRequest
@@ -58,6 +58,7 @@ class _Registered(BytesSchema):
     def __init__(self, info: SchemaInfo) -> None:
         self._info = info
 
+    @override
     def schema_info(self) -> SchemaInfo:
         return self._info
 

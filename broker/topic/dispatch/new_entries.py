@@ -1,7 +1,7 @@
 """A topic's newest entries, examined once for all subscriptions that follow the log."""
 
 from collections.abc import Callable, Hashable
-from typing import Any
+from typing import Any, override
 
 from broker.topic.dispatch.guard import DispatchGuard
 from broker.topic.dispatch.run_delivery import Entries, RunDelivery
@@ -46,6 +46,7 @@ class NewEntries(RunDelivery):
         meters.outgoing.count(self.messages * self.deliveries, self.size_bytes * self.deliveries)
         meters.end_to_end_seconds.observe_ages(self.now_ms, self.times_ms, self.tracked_deliveries)
 
+    @override
     def encoded[T](
         self, form: Hashable, encode: Callable[[Entries], tuple[list[T], int]]
     ) -> list[T]:

@@ -7,7 +7,7 @@ operator has skipped the lost messages.
 
 import asyncio
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, override
 
 from broker.topic.log.memory_log import AnyLog
 from broker.topic.log.stored_entry import StoredEntry, parse_stored
@@ -33,6 +33,7 @@ class Hole:
         """Return whether the entry is known to be lost. The end of the log must be tried again."""
         return self.following is not None and self.first <= position < self.following.position
 
+    @override
     def __str__(self) -> str:
         return (
             f"{self.entries} entries are lost, starting at entry {self.first.entry_id} of ledger"

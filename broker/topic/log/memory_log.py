@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple, override
 
 from broker.topic.log.run_store import RunSink
 from ledger.append import Append, OnAppended
@@ -185,9 +185,11 @@ class MemoryLog(LogPositions):
     # --- queries
 
     @property
+    @override
     def record(self) -> TopicRecord:
         return self._record
 
+    @override
     def bytes_of(self, info: LedgerInfo) -> int:
         """Return the size of a segment's entries, or 0 if the segment was dropped."""
         segment = self._segments.get(info.ledger_id)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, override
 
 from broker.topic.rates.byte_budget import TOPIC_SHARE, ByteBudget
 
@@ -28,10 +28,12 @@ class MemoryShare(ByteBudget):
         self._is_retry_scheduled = False
 
     @property
+    @override
     def limit_bytes(self) -> int:
         available_bytes = max(self.taken_bytes, self.min_bytes) + self._free_bytes()
         return min(max(available_bytes, self.min_bytes), self.max_bytes)
 
+    @override
     def is_low(self, size_bytes: int = 0) -> bool:
         needed_bytes = (self.taken_bytes + size_bytes) * TOPIC_SHARE
         return needed_bytes <= self.min_bytes or needed_bytes <= self.limit_bytes
@@ -45,6 +47,7 @@ class MemoryShare(ByteBudget):
         async with self.claim(tenant, topic, TURN_BYTES):
             pass
 
+    @override
     def _grant(self, tenant: str, changed_topics: Iterable[str]) -> None:
         super()._grant(tenant, changed_topics)
         if self._to_retry and not self._is_retry_scheduled:

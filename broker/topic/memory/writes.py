@@ -1,7 +1,7 @@
 """The share for batches that are being written, which shrinks while bookies are slow."""
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, override
 
 from broker.topic.memory.share import MemoryShare
 
@@ -32,6 +32,7 @@ class WriteShare(MemoryShare):
         elif self.max_bytes < self._highest_bytes:
             self._adjust(size_bytes // 2)
 
+    @override
     def _retry(self) -> None:
         # Blocked topics may hold all of a lowered limit, and then nothing is written.
         self._adjust(self._highest_bytes // RECOVERY_STEPS)

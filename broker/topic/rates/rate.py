@@ -2,6 +2,7 @@
 
 import math
 from dataclasses import dataclass
+from typing import override
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +23,7 @@ class Limit:
     def __bool__(self) -> bool:
         return self.messages > 0 or self.size_bytes > 0
 
+    @override
     def __str__(self) -> str:
         source = f"tenant {self.tenant}, limit" if self.tenant else "policy"
         return " and ".join(

@@ -1,6 +1,6 @@
 """Limits how often each consumer connects to a topic."""
 
-from typing import Final
+from typing import Final, override
 
 from broker.api.requests import OpenConsumer
 from broker.topic.rates.rate import Bucket, per
@@ -28,6 +28,7 @@ class SubscribeRate:
         self._buckets: dict[str, Bucket] = {}
         self._held_until_s: dict[str, float] = {}
 
+    @override
     def __str__(self) -> str:
         times, period_s = self._limit
         return f"{times:,} connections {per(period_s)} (policy subscribe_rate)"

@@ -1,7 +1,7 @@
 """The interface through which replication reaches other clusters."""
 
 from collections.abc import Mapping
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, override
 
 from magnetar.errors import NotSupported
 from magnetar.wire import broker_pb2 as pb
@@ -28,6 +28,7 @@ class ReplicationLink(Protocol):
 
 
 class OutboundLink(ReplicationLink, Protocol):
+    @override
     async def write(self, frame: bytes, *, is_heartbeat: bool = False) -> None:
         """Send a frame. A heartbeat may wait a moment for the equal ones of other links."""
 

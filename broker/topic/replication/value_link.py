@@ -4,6 +4,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Mapping
 from functools import partial
+from typing import override
 
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.replication.paced_link import JoiningLink, PacedLink
@@ -44,6 +45,7 @@ class AskingLink(_ValueLink):
         self._link = link
         self._reply = pb.ValuesReply()
 
+    @override
     async def _write_heartbeat(self) -> None:
         await self._link.write_empty()
 
@@ -75,6 +77,7 @@ class AnsweringLink(_ValueLink):
         super().__init__(replica)
         self._link = link
 
+    @override
     async def _write_heartbeat(self) -> None:
         await self._link.write(b"")
 

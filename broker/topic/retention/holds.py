@@ -5,7 +5,7 @@ feature adds its own through `TopicFeature.holds`.
 """
 
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -55,6 +55,7 @@ class Hold(NamedTuple):
     is_assumed: bool = False
     """Whether its client may be elsewhere than at `ordinal`. It then prevents no deletion."""
 
+    @override
     def __str__(self) -> str:
         return f"{self.kind.noun} {self.name!r}" if self.name else self.kind.noun
 

@@ -1,5 +1,7 @@
 """The subscriptions of a topic by name, with an index of their broadcast groups."""
 
+from typing import override
+
 from broker.topic.state.subscription_name import group_of, member_of
 
 
@@ -21,11 +23,13 @@ class Subscriptions[T](dict[str, T]):
         """Return whether clients see a subscription or a broadcast group with this name."""
         return name in self._groups or (name in self and not member_of(name))
 
+    @override
     def __setitem__(self, name: str, subscription: T) -> None:
         super().__setitem__(name, subscription)
         if member_of(name):
             self._groups.setdefault(group_of(name), {})[name] = None
 
+    @override
     def __delitem__(self, name: str) -> None:
         super().__delitem__(name)
         if member_of(name):
@@ -35,6 +39,7 @@ class Subscriptions[T](dict[str, T]):
             if not members:
                 del self._groups[group]
 
+    @override
     def pop(self, name: str, default: T | None = None) -> T | None:  # type: ignore[override]
         found = self.get(name, default)
         if name in self:

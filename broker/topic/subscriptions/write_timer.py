@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterator
 from itertools import cycle
-from typing import Final
+from typing import Final, override
 
 from serverlib.next_turn import report_exception
 
@@ -57,6 +57,7 @@ class _CollectTimer(WriteTimer):
         super().__init__()
         self._phase = phase
 
+    @override
     def _delay_s(self) -> float:
         offset_s = COLLECT_S * self._phase / PHASES
         return COLLECT_S - (asyncio.get_running_loop().time() - offset_s) % COLLECT_S

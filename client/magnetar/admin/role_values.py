@@ -1,6 +1,7 @@
 """Users and other roles, with their permissions."""
 
 from dataclasses import dataclass
+from typing import override
 
 from magnetar.admin.acl_values import Acl, PatternPermission
 from magnetar.admin.pages import PageInfo
@@ -62,6 +63,7 @@ class HeldPermission:
     acl: Acl | None = None
     patterns: PatternPermission | None = None
 
+    @override
     def __str__(self) -> str:
         if (acl := self.acl) is not None:
             verb = "allows" if acl.permission == "allow" else "denies"

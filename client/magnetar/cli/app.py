@@ -5,7 +5,7 @@ import os
 import re
 import sys
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, Final
+from typing import Annotated, Any, ClassVar, Final, override
 
 import typer
 
@@ -84,10 +84,12 @@ class Commands(TaskGroup):
         super().__init__(**options)
         self.commands = CommandTable(self.commands)
 
+    @override
     def main(self, *args: Any, **options: Any) -> Any:
         """Run the command, with Typer's expansion of `*`, `~` and `$` on Windows turned off."""
         return super().main(*args, **{**options, "windows_expand_args": False})
 
+    @override
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Parse the global options, wherever they are."""
         line = reordered(ctx, args)
@@ -95,6 +97,7 @@ class Commands(TaskGroup):
         refuse_empty_names(line.commands)
         return super().parse_args(ctx, line.words)
 
+    @override
     def invoke(self, ctx: Any) -> Any:
         """Run the command, adding hints to usage errors and abridging oversized values in them."""
         try:
@@ -105,6 +108,7 @@ class Commands(TaskGroup):
             add_hint(error)
             raise
 
+    @override
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Find the subcommand, whose name may have two words, such as `bookie scan`."""
         if (joined := " ".join(map(canonical_spelling, args[:2]))) in self.commands:

@@ -5,7 +5,7 @@ Other commands thus start faster, and a worker can import its own module called 
 
 from collections.abc import Iterator, Mapping, MutableMapping
 from importlib import import_module
-from typing import Any, Final
+from typing import Any, Final, override
 
 import typer
 
@@ -28,18 +28,23 @@ class CommandTable(MutableMapping[str, Any]):
         """Return whether looking up this name would load the servers' commands."""
         return not self._is_complete and name.partition(" ")[0] in SERVER_COMMANDS
 
+    @override
     def __getitem__(self, name: str) -> Any:
         return (self._all() if self.would_load(name) else self._commands)[name]
 
+    @override
     def __setitem__(self, name: str, command: Any) -> None:
         self._commands[name] = command
 
+    @override
     def __delitem__(self, name: str) -> None:
         del self._all()[name]
 
+    @override
     def __iter__(self) -> Iterator[str]:
         return iter(self._all())
 
+    @override
     def __len__(self) -> int:
         return len(self._all())
 

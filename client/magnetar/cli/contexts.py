@@ -4,7 +4,7 @@ import os
 import re
 import sys
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, override
 
 import typer
 from typer.core import TyperCommand
@@ -50,9 +50,11 @@ class _WithConnectionOptions(TyperCommand):
     environment variable.
     """
 
+    @override
     def get_params(self, ctx: Any) -> list[Any]:
         return [*super().get_params(ctx), *_connection_options(ctx)]
 
+    @override
     def invoke(self, ctx: Any) -> Any:
         typed = ctx.meta[_TYPED] = {}
         for option in _connection_options(ctx):

@@ -1,7 +1,7 @@
 """Lays out `--help`. It shows a variable only if its name does not follow from its option."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, override
 
 from typer.core import TyperGroup
 
@@ -17,6 +17,7 @@ class TaskGroup(TyperGroup):
     tasks: ClassVar[Mapping[str, Sequence[str]]]
     """The commands under each heading. The remaining ones come last."""
 
+    @override
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         left = {name: command for name, command in self.commands.items() if not command.hidden}
         width = max(map(len, left))

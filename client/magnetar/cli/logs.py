@@ -5,7 +5,7 @@ import logging
 import os
 import sys
 import time
-from typing import Final, TextIO
+from typing import Final, TextIO, override
 
 from magnetar import request_id
 from magnetar.cli.options import LogFormat, LogLevel
@@ -35,6 +35,7 @@ def _fields(record: logging.LogRecord) -> dict[str, object]:
 
 
 class _Text(logging.Formatter):
+    @override
     def formatMessage(self, record: logging.LogRecord) -> str:
         fields = _fields(record)
         line = "{time} {level} {logger}: {message}".format_map(fields)
@@ -46,6 +47,7 @@ class _Json(logging.Formatter):
         super().__init__()
         self._common = common
 
+    @override
     def format(self, record: logging.LogRecord) -> str:
         fields = {name: value for name, value in _fields(record).items() if value != ""}
         if record.exc_info:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Coroutine, Generator
 from functools import wraps
 from types import TracebackType
-from typing import Any, Concatenate, NoReturn
+from typing import Any, Concatenate, NoReturn, override
 
 from magnetar.concurrency.closable import Closable
 from magnetar.errors import InvalidArgument
@@ -23,6 +23,7 @@ class Opening[Opened: Closable](Coroutine[Any, Any, Opened]):
         self._method_name = method_name
         self._opened: Opened | None = None
 
+    @override
     def __await__(self) -> Generator[Any, Any, Opened]:
         return self._coroutine.__await__()
 
@@ -39,6 +40,7 @@ class Opening[Opened: Closable](Coroutine[Any, Any, Opened]):
         assert self._opened is not None
         await self._opened.__aexit__(kind, error, trace)
 
+    @override
     def send(self, value: Any, *more: Any, **options: Any) -> Any:
         """Resume the coroutine.
 
@@ -49,10 +51,12 @@ class Opening[Opened: Closable](Coroutine[Any, Any, Opened]):
             raise InvalidArgument(self._forgotten())
         return self._coroutine.send(value)
 
+    @override
     def throw(self, *error: Any) -> Any:
         """Raise an exception inside the coroutine."""
         return self._coroutine.throw(*error)
 
+    @override
     def close(self) -> None:
         """Discard the coroutine without running it."""
         self._coroutine.close()

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import groupby
 from math import ceil
-from typing import Any, Final
+from typing import Any, Final, override
 
 from magnetar.errors import InvalidPayload, MagnetarError, OperationTimeout
 from magnetar.handlers.failures import Failure
@@ -72,10 +72,12 @@ class _Batches(KeyQueues):
         self.put([held], first=True)
         return list(firsts.values())
 
+    @override
     def failed(self, message: Message) -> list[Message]:
         hold = self._hold_of(message)
         return [] if hold is None else list(self._by_hold.pop(hold, {}).values())
 
+    @override
     def drain(self) -> list[Message]:
         return [one for batch in iter(self.take, []) for one in batch]
 
@@ -119,10 +121,12 @@ class BatchListener(Listener):
         self._offers_to_thread = False
         self._queues = _Batches(_hold_of(holds_keys, holds_all))
 
+    @override
     def _capacity(self, consumer: Consumer) -> int:
         is_busy = len(self._running) + len(self._queues) >= self._concurrency
         return 0 if is_busy else self._batch or 1
 
+    @override
     async def _receive(self, consumer: Consumer, capacity: int) -> None:
         gathered = await consumer.receive_many(capacity)
         try:
@@ -156,6 +160,7 @@ class BatchListener(Listener):
             messages = sorted(messages, key=is_apart)
         return ((apart, list(group)) for apart, group in groupby(messages, is_apart))
 
+    @override
     def _next_run(self) -> Run | None:
         if not (batch := self._queues.take()):
             return None
@@ -163,6 +168,7 @@ class BatchListener(Listener):
         run.batch = batch
         return run
 
+    @override
     def _argument(self, run: Run) -> list[Message] | None:
         assert self._consumer is not None
         batch = run.messages
@@ -180,6 +186,7 @@ class BatchListener(Listener):
         run.batch, run.message = started, started[0]
         return started.copy()
 
+    @override
     def _settle(self, run: Run, failure: Failure | None) -> None:
         batch = run.messages
         if failure is not None and isinstance(failure.verdict, Retry):

@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable
+from typing import override
 
 from magnetar.message import Message
 
@@ -87,6 +88,7 @@ class PartitionQueues(KeyQueues):
         self._retries: dict[str, list[Message]] = {}
         """For each partition, a message that has failed before, and those that wait for it."""
 
+    @override
     def add(self, message: Message) -> None:
         if (retry := self._retries.get(message.topic_name)) is not None:
             retry.append(message)
@@ -96,6 +98,7 @@ class PartitionQueues(KeyQueues):
             self._retries[message.topic_name] = [message]
         super().add(message)
 
+    @override
     def handled(self, message: Message) -> None:
         super().handled(message)
         retry = self._retries.get(message.topic_name)
@@ -105,6 +108,7 @@ class PartitionQueues(KeyQueues):
             for waiting in retry[1:]:
                 self.add(waiting)
 
+    @override
     def failed(self, message: Message) -> list[Message]:
         """Remove and return the queued messages with the same key, or later in the partition."""
 
@@ -128,6 +132,7 @@ class PartitionQueues(KeyQueues):
                 del retry[1:]
         return removed
 
+    @override
     def drain(self) -> list[Message]:
         waiting = [message for retry in self._retries.values() for message in retry[1:]]
         self._retries.clear()

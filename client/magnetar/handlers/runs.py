@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context, ContextVar
 from types import AsyncGeneratorType, CoroutineType, GeneratorType, coroutine
-from typing import Any, Final
+from typing import Any, Final, override
 
 from magnetar.message import Message
 
@@ -69,6 +69,7 @@ class Run:
         self._offered: deque[Message] | None = None
         self._handled: list[HandledCall] = []
 
+    @override
     def __str__(self) -> str:
         first, others = self.messages[0].message_id, len(self.messages) - 1
         return f"{first} and {others} more messages" if others else str(first)

@@ -1,5 +1,7 @@
 """The exceptions by which a handler says what is to happen to a message that it cannot process."""
 
+from typing import override
+
 from magnetar.redelivery_backoff import Delay, delay_ms_of
 
 
@@ -39,5 +41,6 @@ class Retry(Exception):
         self.after = after
         self.reason = str(reason) or "the handler asked for a retry"
 
+    @override
     def __str__(self) -> str:
         return self.reason

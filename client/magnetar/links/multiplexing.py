@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context
 from copy import copy
 from itertools import cycle
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn, override
 
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError
 from magnetar.links.keep_alive import watching
@@ -54,13 +54,16 @@ class MultiplexedStream(Stream):
         self._call_frames_at_opening = call.stream.frames_read
 
     @property
+    @override
     def broker_was_heard(self) -> bool:
         return bool(self._call.stream.frames_read != self._call_frames_at_opening)
 
+    @override
     def frames_of_call(self) -> int:
         return self._of_call.frames_read
 
     @property
+    @override
     def broker_waited_s(self) -> float:
         return self.substream.peer_waited_s
 
@@ -69,9 +72,11 @@ class MultiplexedStream(Stream):
         """How long the broker took to answer the first frame of the call."""
         return float(self._call.round_trip_s)
 
+    @override
     async def write(self, frame: bytes) -> None:
         await self.substream.write(frame)
 
+    @override
     async def read(self) -> bytes:
         try:
             frame = await self.substream.__anext__()
@@ -80,6 +85,7 @@ class MultiplexedStream(Stream):
         self.frames_read += 1
         return frame
 
+    @override
     async def read_forever(self, handle: Callable[[bytes], None]) -> NoReturn:
         def handler(frame: bytes) -> bool:
             self.frames_read += 1
@@ -89,6 +95,7 @@ class MultiplexedStream(Stream):
         self.substream.set_handler(handler)
         await super().read_forever(handle)
 
+    @override
     def close(self) -> None:
         if not self.broker_was_heard:
             self._call.responsive = False

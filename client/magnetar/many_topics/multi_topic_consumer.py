@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from itertools import chain, groupby
-from typing import Final
+from typing import Final, override
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.concurrency.closable import in_own_loop
@@ -113,6 +113,7 @@ class MultiTopicConsumer(Consumer):
     # Properties.
 
     @property
+    @override
     def topic(self) -> str:
         """The topic's full name. With several topics, the comma-separated names or the pattern."""
         if isinstance(self._choice, TopicPattern):
@@ -120,23 +121,28 @@ class MultiTopicConsumer(Consumer):
         return ", ".join(name.full for name in self._choice)
 
     @property
+    @override
     def topics(self) -> list[str]:
         return sorted(self._members.links)
 
     @property
+    @override
     def subscription_name(self) -> str:
         return self._options.subscription_name
 
     @property
+    @override
     def consumer_name(self) -> str:
         given = [one.consumer_name for one in list(self._members.links.values())]
         return self._options.consumer_name or (given[0] if given else "")
 
     @property
+    @override
     def is_connected(self) -> bool:
         return self._members.is_connected()
 
     @property
+    @override
     def is_active(self) -> bool:
         """Whether this is the active consumer (see `Consumer.is_active`) of any topic or
         partition.
@@ -144,21 +150,25 @@ class MultiTopicConsumer(Consumer):
         return any(one.is_active for one in list(self._members.links.values()))
 
     @property
+    @override
     def closed(self) -> bool:
         return self._merged.end is not None
 
     @property
+    @override
     def paused(self) -> bool:
         return self._paused
 
     # Receiving.
 
+    @override
     async def receive(self, timeout_millis: int | None = None) -> Message:
         (message,) = await self._received(1, timeout_millis, None)
         if message.entry.ledger_id != self._last_ledger_id:
             self._remember(message)
         return message
 
+    @override
     async def receive_many(
         self,
         max_messages: int = 1000,
@@ -179,6 +189,7 @@ class MultiTopicConsumer(Consumer):
             _Topics(self._members), limit, timeout_millis, max_bytes
         )
 
+    @override
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
         policy = policy or self._options.batch_receive_policy or BatchReceivePolicy()
         limit, max_bytes = policy.max_num_message, policy.max_num_bytes or None
@@ -195,20 +206,24 @@ class MultiTopicConsumer(Consumer):
         self._remember_all(messages)
         return messages
 
+    @override
     def pause(self) -> None:
         self._paused = True
         for one in self._members.links.values():
             one.pause()
 
+    @override
     def resume(self) -> None:
         self._paused = False
         for one in self._members.links.values():
             one.resume()
 
+    @override
     def _start_handling(self, message: Message) -> Message | None:
         owner = self._members.links.get(message.topic_name)
         return None if owner is None else owner._start_handling(message)
 
+    @override
     def _limit_prefetch(self, messages: int) -> None:
         self._prefetch_limit = messages
         share = self._share_of(messages)
@@ -225,12 +240,14 @@ class MultiTopicConsumer(Consumer):
         """
         return max(min(2 * messages // max(len(self._members.links), 1), messages), 1)
 
+    @override
     def _give_back_above(self, messages: int) -> None:
         links = self._members.links.values()
         if sum(one.ready_messages for one in links) > messages:
             for one in links:
                 one._give_back_above(0)
 
+    @override
     def _make_offer(self) -> None:
         links, count = self._merged.next_turns(self._offer.max_messages)
         parts = [(one.peek(count), partial(self._merged.take_turn, one)) for one in links]
@@ -238,12 +255,14 @@ class MultiTopicConsumer(Consumer):
             self._remember_all(messages)
         self._offer.make(parts)
 
+    @override
     def _can_acknowledge(self, message: Message) -> bool:
         owner = self._members.links.get(message.entry.topic_name)
         return owner is not None and self._merged.end is None and owner._can_acknowledge(message)
 
     # Settling.
 
+    @override
     def acknowledge(
         self, message: Message | MessageId, *, transaction: Transaction | None = None
     ) -> Acknowledgement:
@@ -252,6 +271,7 @@ class MultiTopicConsumer(Consumer):
             return self._without_topic(transaction)
         return owner.acknowledge(message, transaction=transaction)
 
+    @override
     def acknowledge_many(
         self, messages: Iterable[Message | MessageId], *, transaction: Transaction | None = None
     ) -> Acknowledgements:
@@ -265,6 +285,7 @@ class MultiTopicConsumer(Consumer):
             )
         )
 
+    @override
     def acknowledge_cumulative(
         self, message: Message | MessageId, *, transaction: Transaction | None = None
     ) -> Acknowledgement:
@@ -279,6 +300,7 @@ class MultiTopicConsumer(Consumer):
         check_open(transaction, self._connections)
         return topic_is_gone(transaction)
 
+    @override
     def negative_acknowledge(
         self, message: Message | MessageId, delay: Delay | None = None, reason: str = ""
     ) -> None:
@@ -286,17 +308,20 @@ class MultiTopicConsumer(Consumer):
         if owner is not None:  # otherwise closing its link already gave it back
             owner.negative_acknowledge(message, delay, reason)
 
+    @override
     def reject(self, message: Message | MessageId, reason: str = "") -> None:
         owner = self._members.links.get(self._topic_of(message))
         if owner is not None:
             owner.reject(message, reason)
 
+    @override
     def give_back(self, messages: Iterable[Message]) -> None:
         for message in messages:
             owner = self._members.links.get(self._topic_of(message))
             if owner is not None:
                 owner.give_back((message,))
 
+    @override
     def redeliver_unacknowledged_messages(self) -> None:
         self._refuse_if_ended()
         for one in self._members.links.values():
@@ -304,6 +329,7 @@ class MultiTopicConsumer(Consumer):
 
     # The subscription.
 
+    @override
     async def seek(
         self,
         where: MessageId | datetime | int | InitialPosition,
@@ -333,6 +359,7 @@ class MultiTopicConsumer(Consumer):
 
         await self._members.for_all(seek)
 
+    @override
     async def last_message_id(self) -> MessageId | None:
         found = await self.last_message_ids()
         if len(found) == 1:
@@ -342,6 +369,7 @@ class MultiTopicConsumer(Consumer):
             " partitions; use last_message_ids()"
         )
 
+    @override
     async def last_message_ids(self) -> dict[str, MessageId | None]:
         self._refuse_if_ended()
         await self._members.refresh()
@@ -350,6 +378,7 @@ class MultiTopicConsumer(Consumer):
             zip(topics, await self._members.for_all(lambda one: one.last_message_id()), strict=True)
         )
 
+    @override
     async def unsubscribe(self) -> None:
         self._refuse_if_ended()
         if len(self._members.bases) > 1:
@@ -367,6 +396,7 @@ class MultiTopicConsumer(Consumer):
         await self.close()
 
     @in_own_loop
+    @override
     async def close(self) -> None:
         await self._members.close()
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.enums import InitialPosition
@@ -150,6 +150,7 @@ class MultiTopicReader[Value = Any](Closable):
             await self._members.for_all(lambda one: one.seek(where))
 
     @in_own_loop
+    @override
     async def close(self) -> None:
         """Close the reader. It is safe to call this twice."""
         await self._order.close()

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, override
 
 from magnetar.concurrency.closable import Closable
 from magnetar.concurrency.waiters import Waiters
@@ -55,22 +55,28 @@ class TableView[Value = Any](Closable, Mapping[str, Value]):
         """Whether the view is closed or has stopped with an error."""
         return self._reader.closed
 
+    @override
     def __getitem__(self, key: str) -> Value:
         return self._checked(self._current()[key])
 
+    @override
     def __contains__(self, key: object) -> bool:
         return key in self._current()
 
+    @override
     def __iter__(self) -> Iterator[str]:
         return iter(self._current().copy())
 
+    @override
     def __len__(self) -> int:
         return len(self._current())
 
+    @override
     def items(self) -> ItemsView[str, Value]:
         """Return the current keys and values. Later messages do not change the result."""
         return self._copy().items()
 
+    @override
     def values(self) -> ValuesView[Value]:
         """Return the current values. Later messages do not change the result."""
         return self._copy().values()
@@ -105,6 +111,7 @@ class TableView[Value = Any](Closable, Mapping[str, Value]):
             except TimeoutError:
                 wanted = await self._reader.last_message_ids()
 
+    @override
     async def close(self) -> None:
         """Stop following the topic. The values stay readable. It is safe to call this twice."""
         await self._reader.close()

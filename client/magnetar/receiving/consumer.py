@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime
 from functools import cached_property
+from typing import override
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.concurrency.closable import in_own_loop
@@ -108,25 +109,30 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._queue.on_suspects = poison_guard.on_suspects
 
     @property
+    @override
     def subscription_name(self) -> str:
         return self._options.subscription_name
 
     @property
+    @override
     def consumer_name(self) -> str:
         return self._options.consumer_name or self._assigned_name
 
     @property
+    @override
     def is_active(self) -> bool:
         if self._options.consumer_type is ConsumerType.Failover:
             return self._active
         return self.is_connected
 
     @property
+    @override
     def paused(self) -> bool:
         return self._queue.paused
 
     # Receiving.
 
+    @override
     async def _receive(self, timeout_millis: int | None) -> Message:
         if not self._queue.count:
             await self._wait_for_message(timeout_millis)
@@ -134,6 +140,7 @@ class TopicConsumer(ConsumerLink, Consumer):
             return (await self.poison_guard.receive(_Topic(self), 1, timeout_millis))[0]
         return await super()._receive(timeout_millis)
 
+    @override
     async def _receive_many(
         self, max_messages: int, timeout_millis: int | None, max_bytes: int | None = None
     ) -> list[Message]:
@@ -164,12 +171,14 @@ class TopicConsumer(ConsumerLink, Consumer):
                 )
             )
 
+    @override
     async def receive(self, timeout_millis: int | None = None) -> Message:
         message = await self._receive(timeout_millis)
         if self._timeouts is not None:
             self._timeouts.received((message,))
         return message
 
+    @override
     async def receive_many(
         self,
         max_messages: int = 1000,
@@ -181,6 +190,7 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._timeouts.received(messages)
         return messages
 
+    @override
     def take(
         self, most: int, most_bytes: int | None = None, *, at_least_one: bool = True
     ) -> list[Message]:
@@ -189,20 +199,24 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._timeouts.received(messages)
         return messages
 
+    @override
     def _start_handling(self, message: Message) -> Message:
         if self._timeouts is not None:
             self._timeouts.received((message,))
         return message
 
+    @override
     def _limit_prefetch(self, messages: int) -> None:
         self._queue.limit_window(messages)
         if self._queue.permits_due:
             self._wake()
 
+    @override
     def _give_back_above(self, messages: int) -> None:
         if self._queue.count > messages and not self.is_alone:
             self._give_back_queued()
 
+    @override
     def _make_offer(self) -> None:
         self._offer.make([(self.peek(self._offer.max_messages), self.take)])
 
@@ -212,9 +226,11 @@ class TopicConsumer(ConsumerLink, Consumer):
             return []
         return self._queue.peek(max_messages)
 
+    @override
     def _can_acknowledge(self, message: Message) -> bool:
         return self._end is None and message.entry.topic_name == self._queue.topic_name
 
+    @override
     def share_window(self, links: int) -> None:
         chosen = self._options.receiver_queue_size is not None
         self._queue.share_window(links, 1 if chosen else MIN_SHARED_WINDOW)
@@ -232,6 +248,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         """
         self._give_back_queued()
 
+    @override
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
         policy = policy or self._options.batch_receive_policy or BatchReceivePolicy()
         max_messages = policy.max_num_message or self._queue.full_at
@@ -252,15 +269,18 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._timeouts.received(messages)
         return messages
 
+    @override
     def pause(self) -> None:
         self._queue.paused = True
 
+    @override
     def resume(self) -> None:
         self._queue.paused = False
         self._wake()
 
     # Settling.
 
+    @override
     def acknowledge(
         self, message: Message | MessageId, *, transaction: Transaction | None = None
     ) -> Acknowledgement:
@@ -278,6 +298,7 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._timeouts.settled(*_place(message))
         return group
 
+    @override
     def acknowledge_many(
         self, messages: Iterable[Message | MessageId], *, transaction: Transaction | None = None
     ) -> Acknowledgements:
@@ -290,6 +311,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         finally:
             self._send_acknowledgements()
 
+    @override
     def acknowledge_cumulative(
         self, message: Message | MessageId, *, transaction: Transaction | None = None
     ) -> Acknowledgement:
@@ -324,11 +346,13 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._timeouts.settled_up_to(position, message_id.batch_index)
         return group
 
+    @override
     def negative_acknowledge(
         self, message: Message | MessageId, delay: Delay | None = None, reason: str = ""
     ) -> None:
         self._fail(message, delay, reason)
 
+    @override
     def reject(self, message: Message | MessageId, reason: str = "") -> None:
         self._fail(message, None, reason or "rejected by its consumer", is_rejected=True)
 
@@ -373,6 +397,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._wake_receivers()
         self._wake()
 
+    @override
     def give_back(self, messages: Iterable[Message]) -> None:
         if self._end is not None:
             raise self._end
@@ -387,6 +412,7 @@ class TopicConsumer(ConsumerLink, Consumer):
             elif self._options.is_ordered:
                 self._returns.hold_all_after(_first_place(message))
 
+    @override
     def redeliver_unacknowledged_messages(self) -> None:
         if self._end is not None:
             raise self._end
@@ -399,6 +425,7 @@ class TopicConsumer(ConsumerLink, Consumer):
 
     # The subscription.
 
+    @override
     async def seek(
         self,
         where: MessageId | datetime | int | InitialPosition,
@@ -422,6 +449,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         if self._timeouts is not None:
             self._timeouts.clear()
 
+    @override
     async def last_message_id(self) -> MessageId | None:
         reply = await self._request(
             lambda request, request_id: setattr(request, "last_message_id_request", request_id)
@@ -429,6 +457,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         last = reply.last_message_id
         return None if last.empty else message_id_of(self._topic.partition, last.position)
 
+    @override
     async def unsubscribe(self) -> None:
         try:
             async with self._reply_timeout():
@@ -452,6 +481,7 @@ class TopicConsumer(ConsumerLink, Consumer):
             await self._connections.clock.sleep(0.05)
 
     @in_own_loop
+    @override
     async def close(self) -> None:
         try:
             if self._end is None:
@@ -478,6 +508,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         request.close = True
         request.in_hand.extend(position_of(*one) for one in self._queue.unacknowledged().items())
 
+    @override
     async def _finish_pending(self) -> None:
         await self._acknowledged()
         await self._send_close()
@@ -509,6 +540,7 @@ class TopicConsumer(ConsumerLink, Consumer):
 
     # Hooks of ConsumerLink.
 
+    @override
     def _open_request(self) -> pb.OpenConsumer:
         opening = self._options.open_request()
         opening.tells_beginnings = opening.follows_aborts = True
@@ -521,6 +553,7 @@ class TopicConsumer(ConsumerLink, Consumer):
             )
         return opening
 
+    @override
     def _moved(self, error: SiteChanged) -> None:
         self._return_token, self._site_changed = "", True
         self._queue.forget_positions()
@@ -532,6 +565,7 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._timeouts.clear()
         self.poison_guard.settled.wake()
 
+    @override
     def _on_reconnected(self) -> None:
         self._returns.send_again(self._reported_unacknowledged if self._resumed else {})
         again = self._acknowledger.resend(self._next_request_id())
@@ -539,18 +573,22 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._unsent.insert(0, lambda request: request.acknowledge.append(again))
 
     @property
+    @override
     def _more_to_fill(self) -> bool:
         return self._returns.sendable
 
     @property
+    @override
     def _returning(self) -> bool:
         return self._returns.pending
 
+    @override
     def _on_disconnected(self) -> None:
         self._returns.link_lost()
         self._grouper.stop()
         self._set_active(False)
 
+    @override
     def _fill(self, request: pb.ConsumeRequest) -> bool:
         anything = False
         if self._acknowledger.sendable and (
@@ -569,6 +607,7 @@ class TopicConsumer(ConsumerLink, Consumer):
             anything = True
         return anything
 
+    @override
     def _on_request_done(self, done: pb.RequestDone) -> None:
         self._returns.confirmed(done.request_id)
         error = to_exception(done.error) if done.HasField("error") else None
@@ -577,15 +616,18 @@ class TopicConsumer(ConsumerLink, Consumer):
             if self.poison_guard.needed:
                 self.poison_guard.settled.wake()
 
+    @override
     def _keys_aborted(self, keys: Iterable[str]) -> None:
         self._returns.return_keys(keys)
         self._wake()
 
+    @override
     def _active_changed(self, active: bool) -> None:
         if not active:
             self._give_back_queued()
         self._set_active(active)
 
+    @override
     def _ended(self, error: MagnetarError) -> None:
         self._returns.forget()
         if isinstance(self._queue, OrderedQueue):

@@ -5,7 +5,7 @@ import logging
 from abc import abstractmethod
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
-from typing import Any, NoReturn
+from typing import Any, NoReturn, override
 
 from cachetools import FIFOCache
 
@@ -172,6 +172,7 @@ class ConsumerLink(KeptLink):
         """Handle the abort of a transaction that had acknowledged messages with these keys."""
         return
 
+    @override
     async def _finish_pending(self) -> None:
         return
 
@@ -468,6 +469,7 @@ class ConsumerLink(KeptLink):
         self._acknowledgements_may_wait = reply.opened.acknowledgements_may_wait
         return True
 
+    @override
     async def _reconnect(self) -> Stream:
         stream = await self._connect_again()
         self._unsent = [fill for fill, _ in self._requests.values()]
@@ -490,13 +492,16 @@ class ConsumerLink(KeptLink):
                 )
                 await attempts.failed(error)
 
+    @override
     def _serve(self, stream: Stream) -> tuple[Coroutine[Any, Any, NoReturn], ...]:
         return self._write(stream), self._read(stream)
 
     @property
+    @override
     def _progress(self) -> object:
         return self._queue.last_handed_out
 
+    @override
     def _was_last_stream(self, error: MagnetarError) -> bool:
         self._link_error = error
         self._has_lost_connection |= isinstance(error, LinkLost)
@@ -504,6 +509,7 @@ class ConsumerLink(KeptLink):
             self._finish(AlreadyClosed("the consumer is closed"))
         return self._closed_by_broker
 
+    @override
     def _drop_link(self) -> None:
         if self._stream is None:
             return
@@ -652,6 +658,7 @@ class ConsumerLink(KeptLink):
                 pending[1].set_result(reply)
         return True
 
+    @override
     def _wake(self) -> None:
         if self._waker is not None and not self._waker.done():
             self._waker.set_result(None)
@@ -674,6 +681,7 @@ class ConsumerLink(KeptLink):
                 await self._detached.wait()
         return self._closed_by_broker
 
+    @override
     def _finish(self, error: MagnetarError) -> None:
         self._offer.withdraw()
         super()._finish(error)

@@ -3,7 +3,7 @@
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime
-from typing import Any, Self
+from typing import Any, Self, override
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.concurrency.closable import Closable
@@ -386,6 +386,7 @@ class Consumer[Value = Any](Closable):
         """
 
     @abstractmethod
+    @override
     async def close(self) -> None:
         """Send pending acknowledgements, return prefetched messages to the broker, and disconnect.
 

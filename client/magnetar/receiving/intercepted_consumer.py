@@ -1,6 +1,7 @@
 """A consumer that passes each message to interceptors."""
 
 from collections.abc import Iterable
+from typing import override
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.interceptors import ConsumerInterceptors
@@ -33,9 +34,11 @@ class InterceptedConsumer(TopicConsumer):
         super().__init__(connections, topic, options)
         self._interceptors = ConsumerInterceptors(options.interceptors)
 
+    @override
     async def receive(self, timeout_millis: int | None = None) -> Message:
         return self._intercept(await super().receive(timeout_millis))
 
+    @override
     async def receive_many(
         self,
         max_messages: int = 1000,
@@ -48,15 +51,18 @@ class InterceptedConsumer(TopicConsumer):
             )
         )
 
+    @override
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
         return list(map(self._intercept, await super().batch_receive(policy)))
 
+    @override
     def take(
         self, most: int, most_bytes: int | None = None, *, at_least_one: bool = True
     ) -> list[Message]:
         taken = super().take(most, most_bytes, at_least_one=at_least_one)
         return list(map(self._intercept, taken))
 
+    @override
     def acknowledge(
         self, message: Message | MessageId, *, transaction: Transaction | None = None
     ) -> Acknowledgement:
@@ -64,11 +70,13 @@ class InterceptedConsumer(TopicConsumer):
         self._interceptors.on_acknowledge(self, message, False)
         return acknowledgement
 
+    @override
     def acknowledge_many(
         self, messages: Iterable[Message | MessageId], *, transaction: Transaction | None = None
     ) -> Acknowledgements:
         return acknowledge_each(self.acknowledge, messages, transaction)
 
+    @override
     def acknowledge_cumulative(
         self, message: Message | MessageId, *, transaction: Transaction | None = None
     ) -> Acknowledgement:
@@ -76,16 +84,19 @@ class InterceptedConsumer(TopicConsumer):
         self._interceptors.on_acknowledge(self, message, True)
         return acknowledgement
 
+    @override
     def negative_acknowledge(
         self, message: Message | MessageId, delay: Delay | None = None, reason: str = ""
     ) -> None:
         super().negative_acknowledge(message, delay, reason)
         self._interceptors.on_negative_acknowledge(self, message, reason)
 
+    @override
     def reject(self, message: Message | MessageId, reason: str = "") -> None:
         super().reject(message, reason)
         self._interceptors.on_negative_acknowledge(self, message, reason)
 
+    @override
     def _start_handling(self, message: Message) -> Message:
         return self._interceptors.before_receive(self, super()._start_handling(message))
 

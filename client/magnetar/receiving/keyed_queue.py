@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable
+from typing import override
 
 from magnetar.entry import EntryView
 from magnetar.errors import InvalidFrame
@@ -70,12 +71,14 @@ class KeyedQueue(ReceiveQueue):
             found[entry.position] = found.get(entry.position, 0) | withdrawn
         return found
 
+    @override
     def pop(self) -> Message | None:
         message = super().pop()
         if message is not None:
             self._forget(message)
         return message
 
+    @override
     def pop_many(
         self, max_messages: int, max_bytes: int | None = None, *, at_least_one: bool = True
     ) -> list[Message]:
@@ -84,6 +87,7 @@ class KeyedQueue(ReceiveQueue):
             self._forget(message)
         return messages
 
+    @override
     def _append(self, entry: ReceivedEntry) -> None:
         super()._append(entry)
         self._list(entry)
@@ -105,6 +109,7 @@ class KeyedQueue(ReceiveQueue):
             if not waiting:
                 del self._of_key[key]
 
+    @override
     def _drop(self, unwanted: Callable[[ReceivedEntry], bool]) -> None:
         super()._drop(unwanted)
         self._of_key.clear()

@@ -7,6 +7,7 @@ broker therefore has nothing to hold back, and the next consumer too starts with
 
 from asyncio import TimerHandle
 from collections.abc import Callable
+from typing import override
 
 from magnetar.message import ReceivedEntry
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
@@ -47,29 +48,35 @@ class OrderedQueue(ReceiveQueue):
             timer.cancel()
         self._delays.clear()
 
+    @override
     def withdraw_all(self) -> dict[Position, int]:
         self._restore()
         return super().withdraw_all()
 
+    @override
     def withdraw_through(self, position: Position, index: int) -> None:
         self._restore()
         super().withdraw_through(position, index)
 
+    @override
     def forget_positions(self) -> None:
         self.cancel_delays()
         self._restore()
         super().forget_positions()
 
+    @override
     def _drop_prefetched(self) -> None:
         self._restore()
         super()._drop_prefetched()
 
+    @override
     def _append(self, entry: ReceivedEntry) -> None:
         if self._delays and (self.postponed or self._is_delayed(entry)):
             self.postponed.append(entry)
         else:
             super()._append(entry)
 
+    @override
     def _drop(self, unwanted: Callable[[ReceivedEntry], bool]) -> None:
         self._restore()
         super()._drop(unwanted)

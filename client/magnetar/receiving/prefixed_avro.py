@@ -5,7 +5,7 @@ Plain Avro can start with a zero byte too, so a prefix counts only if the regist
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, override
 
 from magnetar.admin.transport import Transport, invoke
 from magnetar.confluent_prefix import ID_END, schema_id_of
@@ -57,9 +57,11 @@ class _MaybePrefixed(Schema):
     ) -> None:
         self._reader, self._known, self._unknown = reader, known, unknown
 
+    @override
     def encode(self, obj: Any) -> bytes:
         return self._reader.encode(obj)
 
+    @override
     def decode(self, data: bytes) -> object:
         if (schema_id := schema_id_of(data)) is None:
             return self._reader.decode(data)

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from itertools import groupby
-from typing import Any
+from typing import Any, override
 
 from magnetar.concurrency.cancellations import cancellations
 from magnetar.concurrency.closable import Closable, in_own_loop
@@ -307,6 +307,7 @@ class PullConsumer[Value = Any](Closable):
         await self._settle(messages, add)
 
     @in_own_loop
+    @override
     async def close(self) -> None:
         """Cancel waiting pulls, and release all leases so that their messages are redelivered.
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from datetime import datetime
-from typing import Any
+from typing import Any, override
 
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.entry import Formats
@@ -63,6 +63,7 @@ class Reader[Value = Any](ConsumerLink, Closable):
         """The layout epoch before which the broker has delivered everything and stopped, or 0."""
         self._is_epoch_due = False
 
+    @override
     async def open(self, deadline_s: float) -> None:
         """Open the first stream. The client calls this once.
 
@@ -232,6 +233,7 @@ class Reader[Value = Any](ConsumerLink, Closable):
             self._begin_after(await self.last_message_id())
 
     @in_own_loop
+    @override
     async def close(self) -> None:
         """Close the reader. It is safe to call this twice."""
         if self._end is None:
@@ -264,11 +266,13 @@ class Reader[Value = Any](ConsumerLink, Closable):
     # Hooks of ConsumerLink.
 
     @property
+    @override
     def _wants_own_call(self) -> bool:
         # A lone reader mostly replays full frames, which a shared call would only copy twice more.
         # But only a shared call is paced, and a slow link breaks the connection of any other.
         return self._topic.partition < 0 and not self._has_lost_connection
 
+    @override
     def _open_request(self) -> pb.OpenConsumer:
         opening = pb.OpenConsumer(
             durable=False, consumer_name=self._reader_name, filter=self._filter, tags=self._tags
@@ -296,6 +300,7 @@ class Reader[Value = Any](ConsumerLink, Closable):
             opening.initial_position = initial_position_of(self._start)
         return opening
 
+    @override
     def _skip_through(self) -> tuple[int, int, int] | None:
         return self._queue.last_handed_out or self._start_after()
 
@@ -306,6 +311,7 @@ class Reader[Value = Any](ConsumerLink, Closable):
         index = start.batch_index - (1 if self._start_inclusive else 0)
         return start.ledger_id, start.entry_id, index
 
+    @override
     def _on_reconnected(self) -> None:
         # A stream cannot be opened at a time, so repeat the seek unless a message was read since.
         seek = self._time_seek
@@ -313,9 +319,11 @@ class Reader[Value = Any](ConsumerLink, Closable):
             request_id = self._next_request_id()
             self._unsent.insert(0, lambda request: put_seek(request, request_id, seek))
 
+    @override
     def _on_disconnected(self) -> None:
         self._next_epoch = 0
 
+    @override
     def _handle_reply(self, reply: pb.ConsumeReply) -> None:
         if reply.epoch:  # a seek
             self._layout_epoch = self._next_epoch = 0
@@ -328,12 +336,14 @@ class Reader[Value = Any](ConsumerLink, Closable):
         self._layout_epoch, self._next_epoch, self._is_epoch_due = self._next_epoch, 0, True
         self._wake()
 
+    @override
     def _fill(self, request: pb.ConsumeRequest) -> bool:
         is_due, self._is_epoch_due = self._is_epoch_due, False
         if is_due:
             request.layout_epoch = self._layout_epoch
         return is_due
 
+    @override
     def _on_request_done(self, done: pb.RequestDone) -> None:
         """Do nothing, since a reader sends no acknowledgements."""
 

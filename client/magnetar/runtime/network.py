@@ -8,7 +8,7 @@ followed by the body.
 import ipaddress
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, override
 
 Buffer = bytes | bytearray | memoryview
 
@@ -20,6 +20,7 @@ class Address:
     host: str
     port: int
 
+    @override
     def __str__(self) -> str:
         """Return `host:port`, with an IPv6 address in brackets."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, override
 
 from magnetar.cluster_names import with_clusters
 from magnetar.epoch_time import as_epoch_ms
@@ -37,6 +37,7 @@ class Intercepting(Sending):
     _outer_schema: Schema | None = None
     """Replaces `_schema`, because interceptors get the payload that it has encoded."""
 
+    @override
     def send(
         self,
         content: bytes,
@@ -76,6 +77,7 @@ class Intercepting(Sending):
         )
         return self._send(message, transaction)
 
+    @override
     async def send_many(
         self,
         contents: Sequence[bytes],
@@ -120,6 +122,7 @@ class Intercepting(Sending):
                         await self.ready()
         return PartitionedTickets(tickets)
 
+    @override
     def _postable_bytes(self) -> int:
         return 0  # an interceptor may change the message's size, and needs the caller's context
 

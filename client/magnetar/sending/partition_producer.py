@@ -1,7 +1,7 @@
 """The producer of one partition, as a part of a `PartitionedProducer` that follows resizes."""
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, override
 
 from magnetar.errors import OperationTimeout, PartitionNotFound
 from magnetar.sending.producer import Producer
@@ -45,6 +45,7 @@ class PartitionProducer(Producer[Any]):
     def _layout_message(self) -> pb.Layout:
         return pb.Layout(epoch=self.layout.epoch, partitions=self.layout.partitions)
 
+    @override
     def _open_request(self, relay: bool) -> pb.OpenProducer:
         opening = super()._open_request(relay)
         opening.layout.CopyFrom(self._layout_message())
@@ -54,6 +55,7 @@ class PartitionProducer(Producer[Any]):
         self._next_request = None
         return opening
 
+    @override
     def _receipts(self, reply: pb.ProduceReply) -> None:
         super()._receipts(reply)
         if not reply.receipts and reply.HasField("opened"):
@@ -64,11 +66,13 @@ class PartitionProducer(Producer[Any]):
                 self._has_reported = self._core.outdated
                 self.on_outdated()
 
+    @override
     def _drop_link(self) -> None:
         super()._drop_link()
         if self._core.paused:
             self._report_settled(())
 
+    @override
     async def _serve_streams(self) -> None:
         try:
             await super()._serve_streams()

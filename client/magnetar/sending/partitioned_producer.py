@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import accumulate
-from typing import Any, Final
+from typing import Any, Final, override
 
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
@@ -465,6 +465,7 @@ class PartitionedProducer[Content = bytes](Closable):
         self._partitions.failures.raise_first()
 
     @in_own_loop
+    @override
     async def close(self) -> None:
         """Flush and close the producers of all partitions; see `Producer.close`."""
         if self._end is None:

@@ -1,6 +1,7 @@
 """Tickets for messages that were sent to several partitions."""
 
 from collections.abc import Iterator, Sequence
+from typing import override
 
 from magnetar.sending.ticket import MessageRange, Ticket, Tickets
 
@@ -14,12 +15,15 @@ class PartitionedTickets(Tickets):
         super().__init__((), -1)
         self._pieces = pieces
 
+    @override
     def done(self) -> bool:
         return all(piece.done() for piece in self._pieces)
 
+    @override
     def __len__(self) -> int:
         return sum(1 if isinstance(piece, Ticket) else len(piece) for piece in self._pieces)
 
+    @override
     def __iter__(self) -> Iterator[Ticket]:
         for piece in self._pieces:
             if isinstance(piece, Ticket):
@@ -27,6 +31,7 @@ class PartitionedTickets(Tickets):
             else:
                 yield from piece
 
+    @override
     def _located(self) -> Iterator[MessageRange]:
         for piece in self._pieces:
             yield from piece._located()

@@ -1,7 +1,7 @@
 """Converts what an application sends to payloads."""
 
 from collections.abc import Sequence
-from typing import Any, Final, cast
+from typing import Any, Final, cast, override
 
 from magnetar.errors import InvalidArgument
 from magnetar.schema import Schema, encoded
@@ -10,6 +10,7 @@ from magnetar.schema import Schema, encoded
 class _Tombstone(bytes):
     __slots__ = ()
 
+    @override
     def __repr__(self) -> str:
         return "magnetar.TOMBSTONE"
 

@@ -1,6 +1,6 @@
 """Encodes values behind Confluent's prefix, with an id from the namespace's registry."""
 
-from typing import Any
+from typing import Any, override
 
 from magnetar.confluent_prefix import id_prefix, message_position
 from magnetar.errors import InvalidArgument
@@ -26,9 +26,11 @@ class PrefixedSchema[Value](Schema[Value]):
         assert info is not None
         self._registered = schema_message(info)
 
+    @override
     def encode(self, obj: Value) -> bytes:
         return self._prefix + self._schema.encode(obj)
 
+    @override
     def decode(self, data: bytes) -> Value:
         raise TypeError("this schema is only for a producer")
 

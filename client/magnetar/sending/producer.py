@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Any, NoReturn
+from typing import Any, NoReturn, override
 
 from magnetar import request_id
 from magnetar.admin.schedule_values import ScheduleOutcome
@@ -546,6 +546,7 @@ class Producer[Content = bytes](KeptLink, Closable):
         self._failures.raise_first()
 
     @in_own_loop
+    @override
     async def close(self) -> None:
         """Flush pending messages and close the producer. It is safe to call this twice.
 
@@ -657,28 +658,34 @@ class Producer[Content = bytes](KeptLink, Closable):
         self._receipts(reply)
         return True
 
+    @override
     def _serve(self, stream: Stream) -> tuple[Coroutine[Any, Any, NoReturn], ...]:
         return self._write(stream), self._read(stream), self._watch_expiry(stream)
 
     @property
+    @override
     def _progress(self) -> int:
         return self._core.acknowledged_messages
 
+    @override
     def _was_last_stream(self, _error: MagnetarError) -> bool:
         if self._close_sent:
             self._detached.set()
         return self._close_sent
 
+    @override
     def _drop_link(self) -> None:
         if self._stream is not None:
             self._stream.close()
             self._stream = None
         self._core.disconnected()
 
+    @override
     async def _finish_pending(self) -> None:
         while (last := self._core.last_batch) is not None and last.outcome is None:
             await shield(settled(last))
 
+    @override
     async def _reconnect(self) -> Stream:
         connecting = asyncio.get_running_loop().create_task(
             # If an exclusive producer has connected meanwhile, a shared one waits until it leaves.
@@ -852,6 +859,7 @@ class Producer[Content = bytes](KeptLink, Closable):
         if self._core.pending_bytes or self._keep_alive.due:
             self._wake()
 
+    @override
     def _wake(self) -> None:
         waker, core = self._waker, self._core
         if waker is None or waker.done():
@@ -883,6 +891,7 @@ class Producer[Content = bytes](KeptLink, Closable):
             async with asyncio.timeout(self._connections.settings.attempt_timeout_s):
                 await self._detached.wait()
 
+    @override
     def _finish(self, error: MagnetarError) -> None:
         super()._finish(error)
         self._report_settled(self._core.fail_all(error))

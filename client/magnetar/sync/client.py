@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, override
 
 from magnetar import client as asynchronous
 from magnetar.authentication import Authentication
@@ -116,6 +116,7 @@ class Client(Closable):
         self._admin: Admin | None = None
 
     @property
+    @override
     def _created_before_fork(self) -> bool:
         """Whether a parent process connected this client and then forked the current process.
 
@@ -541,6 +542,7 @@ class Client(Closable):
         self._threads.append(HandlerThreads(concurrency))
         return in_thread(handler, self._threads[-1])
 
+    @override
     def close(self) -> None:
         """Stop all handlers, then close all producers, consumers, readers and connections.
 

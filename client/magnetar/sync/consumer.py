@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.enums import InitialPosition
@@ -274,6 +274,7 @@ class Consumer[Value = Any](Closable):
         """Delete the subscription and close the consumer; see `magnetar.Consumer.unsubscribe`."""
         self._use(self._consumer.unsubscribe)
 
+    @override
     def close(self) -> None:
         """Return prefetched messages to the broker and disconnect; see
         `magnetar.Consumer.close`.

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
-from typing import Any, Final
+from typing import Any, Final, override
 
 from magnetar.handlers.listener import HandlerInterrupted
 from magnetar.handlers.runs import CALL, Run, ThreadHandler, in_context
@@ -51,6 +51,7 @@ class _InThread(ThreadHandler):
     def __init__(self, handler: Callable[[Any], object], threads: HandlerThreads) -> None:
         self._handler, self._threads = handler, threads
 
+    @override
     async def __call__(self, argument: Any) -> object:
         call = CALL.get()
         assert call is not None

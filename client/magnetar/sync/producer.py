@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context, copy_context
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any
+from typing import Any, override
 from weakref import WeakKeyDictionary
 
 from magnetar.admin.schedule_values import ScheduleOutcome
@@ -354,6 +354,7 @@ class Producer[Content = bytes](Closable):
         """
         self._run(self._producer.flush())
 
+    @override
     def close(self) -> None:
         """Flush pending messages and close the producer; see `magnetar.Producer.close`."""
         with self._releasing():

@@ -1,6 +1,6 @@
 """The blocking pull consumer."""
 
-from typing import Any
+from typing import Any, override
 
 from magnetar.message import Message
 from magnetar.message_id import MessageId
@@ -98,6 +98,7 @@ class PullConsumer[Value = Any](Closable):
         """
         self._run(self._puller.extend_lease(messages, lease_millis))
 
+    @override
     def close(self) -> None:
         """Close the consumer, and cancel any pulls that are waiting.
 

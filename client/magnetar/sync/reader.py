@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from datetime import datetime
-from typing import Any
+from typing import Any, override
 
 from magnetar.enums import InitialPosition
 from magnetar.epoch_time import as_epoch_ms
@@ -95,6 +95,7 @@ class Reader[Value = Any](Closable):
             )
         )
 
+    @override
     def close(self) -> None:
         """Close the reader. It is safe to call this twice."""
         self._run_close(self._reader.close())

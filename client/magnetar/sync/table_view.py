@@ -1,7 +1,7 @@
 """The blocking table view."""
 
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
-from typing import Any
+from typing import Any, override
 
 from magnetar.many_topics.table_view import TableView as AsyncTableView
 from magnetar.sync.closable import Closable
@@ -27,22 +27,28 @@ class TableView[Value = Any](Closable, Mapping[str, Value]):
         """Whether the view is closed or has stopped with an error."""
         return self._view.closed
 
+    @override
     def __getitem__(self, key: str) -> Value:
         return self._view[key]
 
+    @override
     def __contains__(self, key: object) -> bool:
         return key in self._view
 
+    @override
     def __iter__(self) -> Iterator[str]:
         return iter(self._view)
 
+    @override
     def __len__(self) -> int:
         return len(self._view)
 
+    @override
     def items(self) -> ItemsView[str, Value]:
         """Return the current keys and values. Later messages do not change the result."""
         return self._view.items()
 
+    @override
     def values(self) -> ValuesView[Value]:
         """Return the current values. Later messages do not change the result."""
         return self._view.values()
@@ -62,6 +68,7 @@ class TableView[Value = Any](Closable, Mapping[str, Value]):
         """Wait until the view has all messages that were stored before this call."""
         self._run(self._view.refresh())
 
+    @override
     def close(self) -> None:
         """Stop following the topic. It is safe to call this twice."""
         self._run_close(self._view.close())

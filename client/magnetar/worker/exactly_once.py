@@ -7,7 +7,7 @@ overtake them. The listener therefore discards all results, and subscribes again
 
 import logging
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, override
 
 from magnetar.errors import ConsumerBusy, MagnetarError
 from magnetar.message import Message
@@ -28,6 +28,7 @@ class ExactlyOnceListener(FunctionListener):
         super().__init__(*arguments, **options)
         self._timeout_s = timeout_s
 
+    @override
     async def _attempt(self) -> Failure | None:
         assert self._consumer is not None
         taken = self._taken
@@ -43,9 +44,11 @@ class ExactlyOnceListener(FunctionListener):
         taken.clear()
         return None
 
+    @override
     def _on_refused(self, message: Message, error: MagnetarError) -> None:
         raise error
 
+    @override
     async def _recover(self, consumer: Consumer, error: Exception) -> Consumer:
         _log.warning("%s: uncommitted inputs will be handled again: %s", self.name, error)
         with suppress(MagnetarError):

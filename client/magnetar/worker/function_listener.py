@@ -14,7 +14,7 @@ import logging
 from abc import ABC, abstractmethod
 from collections import deque
 from itertools import count
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, override
 
 from magnetar.client import Client
 from magnetar.concurrency.waiters import Waiters
@@ -115,13 +115,16 @@ class FunctionListener(Listener, ABC):
     # Hooks of Listener.
 
     @property
+    @override
     def is_receiving(self) -> bool:
         return super().is_receiving and not self._retrying
 
     @property
+    @override
     def _is_ending(self) -> bool:
         return super()._is_ending or self._error is not None
 
+    @override
     def _capacity(self, consumer: Consumer) -> int:
         if consumer.poison_guard.is_isolating and (
             self._running or self._queues.count or self._storing
@@ -129,9 +132,11 @@ class FunctionListener(Listener, ABC):
             return 0  # a crash before the acknowledgement would make it a dead letter
         return super()._capacity(consumer)
 
+    @override
     def _acknowledge(self, consumer: Consumer, message: Message) -> None:
         """Do nothing, because the message is in the queue."""
 
+    @override
     async def _finish_acknowledging(self) -> None:
         if (storing := self._storing) is not None:
             await asyncio.wait([storing], timeout=ACKNOWLEDGE_TIMEOUT_S)
@@ -143,10 +148,12 @@ class FunctionListener(Listener, ABC):
         self._taken, self._queued_bytes = [], 0
         await super()._finish_acknowledging()
 
+    @override
     async def start(self) -> None:
         self._error = None
         await super().start()
 
+    @override
     async def _fetch(self, consumer: Consumer) -> None:
         while (error := await self._fetch_until_error(consumer)) is not None:
             await self._clock.sleep(self._backoff.next_s())
@@ -175,6 +182,7 @@ class FunctionListener(Listener, ABC):
             await asyncio.gather(fetching, return_exceptions=True)
         return self._error
 
+    @override
     async def _call(self, run: Run) -> None:
         if self._named_lines:
             await self._wait_for_named_results(run)
@@ -205,6 +213,7 @@ class FunctionListener(Listener, ABC):
     def _on_retry(self) -> None:
         self._retrying.add(asyncio.current_task())
 
+    @override
     def _needs_no_wait(self, result: Any) -> bool:
         return (
             super()._needs_no_wait(result)
@@ -214,6 +223,7 @@ class FunctionListener(Listener, ABC):
             and all(x.topic == self._output and _size_of(x) <= self._accepted_bytes for x in result)
         )
 
+    @override
     def _on_handled_in_thread(self, message: Message, result: Any) -> None:
         self._enqueue(message, result)
 
@@ -298,6 +308,7 @@ class AtLeastOnceListener(FunctionListener):
         self._held: set[str | None] = set()
         """The lines that wait for an input whose result was refused."""
 
+    @override
     async def _attempt(self) -> Failure | None:
         assert self._consumer is not None
         taken = self._taken
@@ -322,6 +333,7 @@ class AtLeastOnceListener(FunctionListener):
             _log.warning("%s: handled messages may be redelivered: %s", self.name, error)
         return failure
 
+    @override
     def _on_refused(self, message: Message, error: MagnetarError) -> None:
         # The other inputs go on, because some of their results may be stored already.
         if self._holds_keys:
@@ -330,10 +342,12 @@ class AtLeastOnceListener(FunctionListener):
         self._error = error
         self._changed.wake()
 
+    @override
     async def _finish_acknowledging(self) -> None:
         await super()._finish_acknowledging()
         self._held.clear()
 
+    @override
     async def _recover(self, consumer: Consumer, error: Exception) -> Consumer:
         _log.warning("%s: unfinished inputs will be handled again: %s", self.name, error)
         return consumer

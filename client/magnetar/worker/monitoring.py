@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import accumulate
-from typing import Any, Final
+from typing import Any, Final, override
 
 from prometheus_client import Metric, generate_latest
 from prometheus_client.core import CounterMetricFamily as Counter
@@ -81,6 +81,7 @@ class _Metrics(Collector):
 
     states: Sequence[State]
 
+    @override
     def collect(self) -> Iterator[Metric]:
         up = Gauge("magnetar_worker_process_up", "1 if the process responds.", labels=["process"])
         info = Gauge("magnetar_worker_info", "The app's version.", labels=["process", "version"])
@@ -149,6 +150,7 @@ def serving(
             self.end_headers()
             self.wfile.write(text.encode())
 
+        @override
         def log_message(self, *_: object, **__: object) -> None:
             """Log nothing, because probes come every few seconds."""
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, is_dataclass
 from functools import partial
 from types import NoneType, UnionType
-from typing import Annotated, Any, ForwardRef, Union, get_args, get_origin, is_typeddict
+from typing import Annotated, Any, ForwardRef, Union, get_args, get_origin, is_typeddict, override
 
 from magnetar.errors import InvalidArgument, InvalidPayload
 from magnetar.message import Message
@@ -105,15 +105,18 @@ class _AnnotatedResult(Schema):
         self._declared = schema_for(annotation)
         self._class = annotation if _is_record_class(annotation) else object
 
+    @override
     def encode(self, obj: object) -> bytes:
         kind: Any = type(obj)
         if not isinstance(obj, self._class):
             raise TypeError(f"the function is annotated to return {self._class.__name__}")
         return schema_for_instances(kind).encode(obj)
 
+    @override
     def decode(self, data: bytes) -> object:
         return self._declared.decode(data)
 
+    @override
     def schema_info(self) -> SchemaInfo | None:
         return self._declared.schema_info()
 

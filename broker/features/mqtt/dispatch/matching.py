@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from typing import override
 
 from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.messages import Stored, heading_at, stored_message, with_content
@@ -47,6 +48,7 @@ class Read(Found):
     view: EntryView
     batch_index: int
 
+    @override
     def stored(self) -> Stored:
         return with_content(self.heading, self.view, self.batch_index, self.append_time_ms)
 

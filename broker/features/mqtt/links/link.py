@@ -6,7 +6,7 @@ The connections outlive the stream. On the next one, each is resumed, and repeat
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final
+from typing import Final, override
 
 from broker.api.refusal import Refusal
 from broker.cluster.links.link import Link, LinkContext
@@ -116,6 +116,7 @@ class MqttLink(Link):
             self._release(connection.held_bytes)
 
     @property
+    @override
     def is_busy(self) -> bool:
         return super().is_busy or bool(self._connections or self._opened)
 
@@ -124,13 +125,16 @@ class MqttLink(Link):
         """Whether a client waits for an owner, to send its CONNECT."""
         return bool(self._opened)
 
+    @override
     async def find_owner(self, unreachable: str) -> str:
         return await self._find_owner(unreachable)
 
+    @override
     def opening(self) -> Open:
         self._last_stream += 1
         return Open(mqtt_topic=self._topic, mqtt_link=self._id, mqtt_stream=self._last_stream)
 
+    @override
     def opened(self, response: Response) -> None:
         self._cancel_timer()
         for number, connection in self._connections.items():
@@ -138,9 +142,11 @@ class MqttLink(Link):
                 self._queue(number, event)
         self._opened.wake()
 
+    @override
     def received(self, response: Response) -> None:
         self.delivered(OwnerEvents(decode_events(response.mqtt_events)))
 
+    @override
     def delivered(self, response: Unencoded) -> None:
         assert isinstance(response, OwnerEvents)
         connections = self._connections
@@ -160,6 +166,7 @@ class MqttLink(Link):
                 if connection.has_ended:
                     self._remove_if_finished(number, connection)
 
+    @override
     def broken(self, error: MagnetarError) -> None:
         """Suspend the connections, and end those that cannot be resumed."""
         was_handed_off, self._was_handed_off = self._was_handed_off, False
@@ -178,6 +185,7 @@ class MqttLink(Link):
         loop = asyncio.get_running_loop()
         self._timer = loop.call_later(self._timeout_s, partial(self._end_all, timeout))
 
+    @override
     def ended(self, error: MagnetarError) -> None:
         self._end_all(ConnectionFailed(f"{error}; connect again"))
         self._opened.wake()

@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable
 from functools import cached_property
 from itertools import takewhile
-from typing import Final
+from typing import Final, override
 
 SEPARATOR: Final = "\x01"
 """Replaces the slashes in a key. It sorts before all characters that a topic can have."""
@@ -84,8 +84,10 @@ class Subtree(Pattern):
         self.end = after_children(prefix[:-1]) if prefix else None
 
     @cached_property
+    @override
     def matches(self) -> Callable[[str], object]:
         return lambda key: key.startswith(self._prefix)
 
+    @override
     def seek(self, key: str) -> str | None:
         return max(key, self._prefix) if self.end is None or key < self.end else None

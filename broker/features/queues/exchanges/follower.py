@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final
+from typing import Final, override
 
 from broker.cluster.links.link import Link, LinkContext
 from broker.cluster.links.link_pb2 import Conditions, Empty, Open, Request, Response, Update
@@ -62,10 +62,12 @@ class Follower(Link):
         return found
 
     @property
+    @override
     def is_busy(self) -> bool:
         """Whether a caller waits for a lease or a response. Renewals do not count."""
         return bool(self._renewed) or any(one != self._renewal for one in self._pending)
 
+    @override
     def is_final(self, error: MagnetarError) -> bool:
         """Like `Link.is_final`, but retry after TopicNotFound while a caller is waiting.
 
@@ -73,18 +75,22 @@ class Follower(Link):
         """
         return super().is_final(error) and not (self.is_busy and type(error) is TopicNotFound)
 
+    @override
     async def find_owner(self, unreachable: str) -> str:
         return await self._find_owner(unreachable, create=self.is_busy)
 
+    @override
     def opening(self) -> Open:
         self._stop_renewing()
         self._arriving = Topology()
         return Open(namespace=self._namespace)
 
+    @override
     def opened(self, response: Response) -> None:
         self._topology = self._arriving
         self._granted(self.opened_s, response)
 
+    @override
     def received(self, response: Response) -> None:
         """Apply the coordinator's changes, and confirm their version."""
         for change in response.changes:
@@ -108,12 +114,14 @@ class Follower(Link):
         if self._timer is not None:
             self._timer.cancel()
 
+    @override
     def close(self, error: MagnetarError | None = None) -> None:
         """Release the lease, and end the link."""
         self._lease_end_s = 0.0
         self.send(Request(release=Empty()))
         super().close(error)
 
+    @override
     def ended(self, error: MagnetarError) -> None:
         self._stop_renewing()
         self._renewed.wake()

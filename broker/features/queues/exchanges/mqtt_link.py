@@ -1,6 +1,7 @@
 """The link that takes the messages of `amq.topic` to the owner of a namespace's MQTT sessions."""
 
 from collections.abc import Awaitable, Callable
+from typing import override
 
 from broker.cluster.links.link import LinkContext
 from broker.cluster.links.link_pb2 import Open
@@ -26,9 +27,11 @@ class MqttSessionsLink(QueueLink):
         self._find_mqtt_owner = find_owner
         self._may_create = create
 
+    @override
     async def find_owner(self, unreachable: str) -> str:
         return await self._find_mqtt_owner(unreachable, create=self._may_create and self.is_busy)
 
+    @override
     def is_final(self, error: MagnetarError) -> bool:
         """Like `Link.is_final`, but retry after TopicNotFound if that creates the topic."""
         creates = self._may_create and self.is_busy and type(error) is TopicNotFound

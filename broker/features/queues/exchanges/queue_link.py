@@ -1,6 +1,7 @@
 """The link from this broker to one generation of a queue."""
 
 from collections.abc import Awaitable, Callable
+from typing import override
 
 from broker.cluster.links.deliveries import Deliveries
 from broker.cluster.links.link import Link, LinkContext
@@ -53,6 +54,7 @@ class QueueLink(Link):
             self._queue = self._queue.under(policies)
         return self._queue
 
+    @override
     def touch(self) -> None:
         """Restart the idle timeout, and keep the policies current while there are consumers."""
         super().touch()
@@ -71,28 +73,35 @@ class QueueLink(Link):
         return (await self.call(Request(purge=Empty()))).messages
 
     @property
+    @override
     def is_busy(self) -> bool:
         return super().is_busy or bool(self.appender) or self.receiver.is_busy
 
+    @override
     async def find_owner(self, unreachable: str) -> str:
         return await self._find_owner(unreachable)
 
+    @override
     def opening(self) -> Open:
         return self._open
 
+    @override
     def opened(self, response: Response) -> None:
         self.appender.opened(response)
         self.receiver.opened()
 
+    @override
     def delivered(self, response: Unencoded) -> None:
         assert isinstance(response, Deliveries)
         self.receiver.received(response)
 
+    @override
     async def before_end(self, error: MagnetarError) -> MagnetarError:
         if isinstance(error, TopicNotFound) and self._on_missing is not None:
             return await self._on_missing(error)
         return error
 
+    @override
     def ended(self, error: MagnetarError) -> None:
         self.appender.fail(error)
         self.receiver.ended(error)

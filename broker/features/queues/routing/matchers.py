@@ -4,7 +4,7 @@ import re
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 from broker.features.queues.routing.hashing import bucket_of, seed_of
 from broker.features.queues.routing.table import Table, decode_table
@@ -49,16 +49,19 @@ class DirectMatcher(Matcher):
         super().__init__()
         self._by_key: dict[str, Bindings] = {}
 
+    @override
     def add(self, binding: Binding) -> None:
         super().add(binding)
         self._by_key.setdefault(binding.routing_key, {})[binding] = None
 
+    @override
     def remove(self, binding: Binding) -> None:
         super().remove(binding)
         del self._by_key[binding.routing_key][binding]
         if not self._by_key[binding.routing_key]:
             del self._by_key[binding.routing_key]
 
+    @override
     def match(self, keys: Sequence[str], headers: Table) -> Iterable[Binding]:
         return [one for key in keys for one in self._by_key.get(key, ())]
 
@@ -82,6 +85,7 @@ class TopicMatcher(Matcher):
         super().__init__()
         self._root = _Node("")
 
+    @override
     def add(self, binding: Binding) -> None:
         super().add(binding)
         node = self._root
@@ -89,6 +93,7 @@ class TopicMatcher(Matcher):
             node = node.children.setdefault(word, _Node(word))
         node.bindings[binding] = None
 
+    @override
     def remove(self, binding: Binding) -> None:
         super().remove(binding)
         words, path = _words(binding.routing_key), [self._root]
@@ -99,6 +104,7 @@ class TopicMatcher(Matcher):
             path.pop()
             del path[-1].children[words.pop()]
 
+    @override
     def match(self, keys: Sequence[str], headers: Table) -> Iterator[Binding]:
         for key in keys:
             nodes = _with_empty_matches([self._root])
@@ -162,14 +168,17 @@ class HeadersMatcher(Matcher):
         super().__init__()
         self._conditions: dict[Binding, Condition] = {}
 
+    @override
     def add(self, binding: Binding) -> None:
         super().add(binding)
         self._conditions[binding] = Condition.parse(binding.arguments)
 
+    @override
     def remove(self, binding: Binding) -> None:
         super().remove(binding)
         del self._conditions[binding]
 
+    @override
     def match(self, keys: Sequence[str], headers: Table) -> Iterable[Binding]:
         return [one for one, condition in self._conditions.items() if condition.matches(headers)]
 
@@ -201,6 +210,7 @@ class HashMatcher(Matcher):
         self._gaps: set[int] = set()
         self._by_destination: dict[tuple[str, bool], Bindings] = {}
 
+    @override
     def add(self, binding: Binding) -> None:
         super().add(binding)
         same = self._by_destination.setdefault((binding.destination, binding.to_exchange), {})
@@ -218,6 +228,7 @@ class HashMatcher(Matcher):
             self._weights.append(weight)
             self._ends = []
 
+    @override
     def remove(self, binding: Binding) -> None:
         super().remove(binding)
         same = self._by_destination[key := (binding.destination, binding.to_exchange)]
@@ -251,6 +262,7 @@ class HashMatcher(Matcher):
         ends = [*accumulate(map(weight_of, placed))]
         return placed[bisect_right(ends, bucket_of(seed, ends[-1]))]
 
+    @override
     def snapshot(self) -> Iterable[Change]:
         """Rebuild each gap by adding and removing a binding that no client can make."""
         source = next(iter(self.bindings)).source

@@ -4,7 +4,7 @@ import re
 from dataclasses import fields, is_dataclass
 from functools import cache
 from inspect import getdoc
-from typing import Any, Final, NewType, cast, get_args
+from typing import Any, Final, NewType, cast, get_args, override
 
 from pydantic import ConfigDict, TypeAdapter
 from pydantic.alias_generators import to_camel
@@ -66,9 +66,11 @@ def validated(adapter: TypeAdapter[Any], result: object) -> object:
 class SchemaGenerator(GenerateJsonSchema):
     """Describes a dataclass as a response, which has every field whatever its default is."""
 
+    @override
     def normalize_name(self, name: str) -> str:
         return super().normalize_name(_RENAMED.get(name, name))
 
+    @override
     def dataclass_schema(self, schema: Any) -> JsonSchemaValue:
         kind = schema["cls"]
         described = super().dataclass_schema(schema)

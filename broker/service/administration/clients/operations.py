@@ -1,6 +1,7 @@
 """The operations on users and their rights. `tenants` stores and validates them."""
 
 from collections.abc import Iterable
+from typing import override
 
 from broker.access.rules import Resource
 from broker.service.administration.operation import changes, reads, require
@@ -71,6 +72,7 @@ class Users(UserAdministration):
     reencrypt_access_keys = changes("users.reencrypt")(UserAdministration.reencrypt_access_keys)
 
     @changes("users.set")
+    @override
     async def delete(self, tenant: str, name: str) -> None:
         """Delete a user with its rights."""
         await require(Permissions.revoke, Resource(tenant))

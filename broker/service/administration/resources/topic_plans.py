@@ -1,6 +1,7 @@
 """Plans topics, their policies and their subscriptions."""
 
 from dataclasses import dataclass
+from typing import override
 
 from broker.access.rules import Resource
 from broker.api.internal_topics import stores_state
@@ -70,6 +71,7 @@ class _TopicPlan:
     before: TopicPolicies
     after: TopicPolicies
 
+    @override
     def __str__(self) -> str:
         return f"topic {self.draft.name}/{self.name.local}"
 

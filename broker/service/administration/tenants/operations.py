@@ -1,7 +1,7 @@
 """The operations on tenants, namespaces and policies. `tenants` stores and validates them."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, override
 
 from broker.access.context import require_principal
 from broker.access.rules import LOOKUP, Resource
@@ -81,6 +81,7 @@ class Tenants(TenantAdministration):
     )
 
     @changes("tenants.create", on=_tenant)
+    @override
     async def create_tenant(
         self,
         name: str,
@@ -95,6 +96,7 @@ class Tenants(TenantAdministration):
         )
 
     @changes("tenants.update", on=_tenant)
+    @override
     async def update_tenant(
         self,
         name: str,

@@ -5,7 +5,7 @@ A count that fails does not stop the command, which may be the remedy for a dama
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, override
 
 from magnetar.cli.admin.arguments import confirm
 from magnetar.cli.formats import Format
@@ -31,6 +31,7 @@ class Count:
     """`up to` or `at least`, if the number is not exact."""
     problem: str = ""
 
+    @override
     def __str__(self) -> str:
         if self.messages is None:
             return "an unknown number of messages" + (f" ({self.problem})" if self.problem else "")

@@ -1,7 +1,7 @@
 """The `magnetar admin` group, which is loaded lazily so that other commands start faster."""
 
 from collections.abc import MutableMapping
-from typing import Any, ClassVar
+from typing import Any, ClassVar, override
 
 import typer
 
@@ -22,6 +22,7 @@ class LazyGroup(TaskGroup):
     _own: MutableMapping[str, Any] | None = None
 
     @property
+    @override
     def commands(self) -> MutableMapping[str, Any]:
         """The subcommands, by name."""
         if self._own is None:
@@ -31,9 +32,11 @@ class LazyGroup(TaskGroup):
         return self._own
 
     @commands.setter
+    @override
     def commands(self, given: MutableMapping[str, Any]) -> None:
         """Ignore the empty mapping that Click assigns when it creates the group."""
 
+    @override
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         """Return a subcommand by its singular or plural name, such as `topic` for `topics`."""
         return next(filter(None, map(self.commands.get, noun_forms(cmd_name))), None)

@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, override
 
 from magnetar.admin.bounds import up_to
 from magnetar.cli.admin.discards import Count, backlog_of, is_unreachable, upper_bound
@@ -24,6 +24,7 @@ class SeekEffect(NamedTuple):
     discarded: Count
     repeated: Count | None
 
+    @override
     def __str__(self) -> str:
         if self.repeated is None:
             return f"discards {self.discarded}"

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, override
 
 from confluent_kafka import (
     Consumer,
@@ -39,6 +39,7 @@ class Partition(NamedTuple):
     topic: str
     number: int
 
+    @override
     def __str__(self) -> str:
         return f"partition {self.number} of {self.topic}"
 

@@ -1,7 +1,7 @@
 """Finds out whether an option was set on the command line, in the environment or in a file."""
 
 import os
-from typing import Any
+from typing import Any, override
 
 import typer
 from typer.core import TyperCommand
@@ -10,6 +10,7 @@ from typer.core import TyperCommand
 class ServerCommand(TyperCommand):
     """A command whose usage errors say where the invalid value was set."""
 
+    @override
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         try:
             return super().parse_args(ctx, args)
