@@ -11,9 +11,9 @@ A deleted ledger leaves a tombstone for a while, so that a late add cannot bring
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from itertools import compress
+from itertools import batched, compress
 from typing import Final
 
 from bookie.compaction import Compactor
@@ -199,8 +199,7 @@ class GarbageCollector:
                 for ledger_id in self._absent_since_s.keys() & listed:
                     del self._absent_since_s[ledger_id]  # the earlier read was stale
                 suspects = [ledger_id for ledger_id in ledgers if ledger_id not in listed]
-                for start in range(0, len(suspects), DELETE_BATCH_SIZE):
-                    some = suspects[start : start + DELETE_BATCH_SIZE]
+                for some in batched(suspects, DELETE_BATCH_SIZE, strict=False):
                     absent = await self._absent(some)
                     done = await asyncio.gather(*map(self._storage.states.delete_ledger, absent))
                     deleted += sum(done)
@@ -218,7 +217,7 @@ class GarbageCollector:
             return deleted, False
         return deleted, True
 
-    async def _absent(self, suspects: list[LedgerId]) -> list[LedgerId]:
+    async def _absent(self, suspects: Sequence[LedgerId]) -> list[LedgerId]:
         """Return the given ledgers whose metadata has been missing for at least `absent_for_s`."""
         absent = []
 

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import fields, replace
 from functools import partial
+from itertools import batched
 from typing import Final
 
 from magnetar.abridge import quoted
@@ -123,8 +124,8 @@ class TenantLimitsCache:
                 self._watch(tenant)
                 self._stale.add(tenant)
             stale = sorted(self._stale)
-            for start in range(0, len(stale), MAX_CONCURRENT_READS):
-                reads = map(self._read, stale[start : start + MAX_CONCURRENT_READS])
+            for some in batched(stale, MAX_CONCURRENT_READS, strict=False):
+                reads = map(self._read, some)
                 for outcome in await asyncio.gather(*reads, return_exceptions=True):
                     if outcome is not None:
                         raise outcome

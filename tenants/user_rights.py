@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import batched
 from typing import Final
 
 from magnetar.abridge import quoted
@@ -210,6 +211,6 @@ async def _each[Result](
     read: Callable[[str], Awaitable[Result]], names: Sequence[str]
 ) -> list[Result]:
     found: list[Result] = []
-    for start in range(0, len(names), READS_AT_ONCE):
-        found += await asyncio.gather(*map(read, names[start : start + READS_AT_ONCE]))
+    for some in batched(names, READS_AT_ONCE, strict=False):
+        found += await asyncio.gather(*map(read, some))
     return found

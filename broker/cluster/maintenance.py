@@ -7,7 +7,7 @@ because the metadata store did not respond.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from itertools import count
+from itertools import batched, count
 from typing import Final
 
 from broker.cluster.ownership.memory_topics import MemoryTopics
@@ -240,8 +240,7 @@ class Maintenance:
         while self._policies_stale:
             self._policies_stale = False
             topics = self._registry.all()
-            for start in range(0, len(topics), MAINTAINED_AT_ONCE):
-                some = topics[start : start + MAINTAINED_AT_ONCE]
+            for some in batched(topics, MAINTAINED_AT_ONCE, strict=False):
                 await all_done(map(self._follow_policies_of, some))
 
     async def _follow_policies_of(self, topic: Topic) -> None:

@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable
+from itertools import batched
 
 from broker.topic.context import TopicContext
 from broker.topic.feature import TopicFeatures
@@ -389,10 +390,8 @@ class TopicState:
         self.checkpoint(on_done)
 
     def _write_forgotten(self, names: tuple[str, ...]) -> None:
-        for start in range(0, len(names), SOURCES_PER_RECORD):
-            self.write(
-                SourcesForgotten(names[start : start + SOURCES_PER_RECORD]), lambda _error: None
-            )
+        for some in batched(names, SOURCES_PER_RECORD, strict=False):
+            self.write(SourcesForgotten(some), lambda _error: None)
 
     def snapshot(self) -> list[StateRecord]:
         """Return the whole state as records. This may run in any turn, and they may be unused."""

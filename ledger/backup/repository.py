@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from dataclasses import dataclass, fields
 from hashlib import sha256
-from itertools import count
+from itertools import batched, count
 from typing import Final
 
 from ledger.backup.manifest import (
@@ -197,9 +197,9 @@ class BackupRepository:
         for key in sorted({*summaries} - {_key(series, "summaries", x.backup_id) for x in listed}):
             raise ObjectStoreError(f"{self.objects.location} has {key} only at times")
         for keys in (summaries, [key for key in others if not _is_summary(key)]):
-            for start in range(0, len(keys), AT_ONCE):
+            for some in batched(keys, AT_ONCE, strict=False):
                 await confirm_lock()
-                await for_each(self.delete, keys[start : start + AT_ONCE], AT_ONCE)
+                await for_each(self.delete, some, AT_ONCE)
         return len(summaries)
 
     async def delete(self, key: str) -> None:

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from itertools import batched, islice
 from typing import Final
 
 from ledger.offload.failures import Failure
@@ -238,8 +238,8 @@ class ObjectCleaner:
             return False
         owned = (await Generations.read(self._metadata)).owned
         own = [one for one in uploads if one.generation in owned]
-        for start in range(0, len(own), AT_ONCE):
-            await all_done(map(self._delete_one, own[start : start + AT_ONCE]))
+        for some in batched(own, AT_ONCE, strict=False):
+            await all_done(map(self._delete_one, some))
         return True
 
     async def _delete_one(self, upload: Upload) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
+from itertools import batched
 from typing import Final
 
 from ledger.offload.layout import ObjectDamaged
@@ -36,8 +37,7 @@ class ObjectCheck:
 
         Raises ObjectStoreError if the store is down, which says nothing about an object.
         """
-        for start in range(0, len(offloaded), _AT_ONCE):
-            some = offloaded[start : start + _AT_ONCE]
+        for some in batched(offloaded, _AT_ONCE, strict=False):
             checks = (self._confirmed_problem(*one) for one in some)
             results = await asyncio.gather(*checks, return_exceptions=True)
             for (topic, info), result in zip(some, results, strict=True):

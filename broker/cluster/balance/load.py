@@ -8,6 +8,7 @@ import heapq
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from itertools import batched
 from typing import Final
 
 from broker.cluster.balance.hot_keys import hot_key_share
@@ -50,9 +51,9 @@ class BusyMeter:
 async def busy_topics(topics: Sequence[Topic], clock: Clock, window_s: float) -> dict[Topic, float]:
     """Return the load of each topic whose load is not zero."""
     loads = {}
-    for start in range(0, len(topics), MEASURED_AT_ONCE):
+    for some in batched(topics, MEASURED_AT_ONCE, strict=False):
         now_s = clock.monotonic_s()
-        for topic in topics[start : start + MEASURED_AT_ONCE]:
+        for topic in some:
             if load := _load_of(topic, now_s, window_s):
                 loads[topic] = load
         await yield_to_loop()

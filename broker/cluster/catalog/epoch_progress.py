@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import batched
 from random import Random
 from typing import Final
 
@@ -93,8 +94,8 @@ class EpochProgress:
             while await self._operations.find(operation) is not None:
                 await pause("the subscription is being changed in all partitions")
         names = [topic.with_partition(number) for number in range(record.partitions)]
-        for start in range(0, len(names), MAX_CONCURRENT_REQUESTS):
-            behind = names[start : start + MAX_CONCURRENT_REQUESTS]
+        for some in batched(names, MAX_CONCURRENT_REQUESTS, strict=False):
+            behind = [*some]
             while behind := await self._behind(behind, key):
                 state = "unconfirmed" if peer else "unacknowledged"
                 await pause(f"{behind[0].full} has {state} ones")

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import batched
 from typing import Final
 
 from broker.api.requests import CatalogTopic, OnEnded, OnTopics
@@ -234,8 +235,7 @@ class NamespaceWatch:
             raise
 
     async def _read_names(self, names: list[str]) -> None:
-        for start in range(0, len(names), NAMES_AT_ONCE):
-            some = names[start : start + NAMES_AT_ONCE]
+        for some in batched(names, NAMES_AT_ONCE, strict=False):
             found = await asyncio.gather(
                 *(self._catalog.find(TopicName.parse(name)) for name in some)
             )

@@ -17,6 +17,7 @@ import contextlib
 import logging
 from collections.abc import Callable
 from dataclasses import replace
+from itertools import batched
 
 from broker.access.rules import PROTECTED_POLICIES
 from broker.cluster.catalog.topic_catalog import TopicCatalog
@@ -165,8 +166,7 @@ class TopicDeletion:
         if self._offloading is not None:
             self._offloading.cleaner.removed(one.ledger_id for one in record.ledgers if one.offload)
         ledgers = record.every_ledger
-        for start in range(0, len(ledgers), DELETED_AT_ONCE):
-            some = ledgers[start : start + DELETED_AT_ONCE]
+        for some in batched(ledgers, DELETED_AT_ONCE, strict=False):
             await asyncio.gather(*map(self._ledgers.delete, some))
         name = TopicName.parse(record.name)
         await self._marks.mark(record.name, record.created_ms)

@@ -8,6 +8,7 @@ these failed topics as well as its loaded topics.
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from itertools import batched
 from typing import Final
 
 from broker.cluster.ownership.topic_registry import TopicRegistry
@@ -93,8 +94,8 @@ class Claims:
             await self._abandon(name, self._is_unused)
 
         names = sorted(filter(self._is_unused, self.names))
-        for start in range(0, len(names), RELEASED_AT_ONCE):
-            await all_done(map(release, names[start : start + RELEASED_AT_ONCE]))
+        for some in batched(names, RELEASED_AT_ONCE, strict=False):
+            await all_done(map(release, some))
 
     async def release_before_load(self, name: str) -> bool:
         """Give up ownership of a topic that is about to be loaded again, and return whether it was

@@ -12,6 +12,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 from typing import Final
 
 from broker.access.context import acting_as
@@ -190,8 +191,7 @@ class OffsetMirror:
             is_here = owner.broker_id == self._broker_id
             receive: Receive = self.receive if is_here else partial(self._send, owner)
             own = [one for name in topics for one in by_topic[name] if one not in copied]
-            for start in range(0, len(own), OFFSETS_PER_CALL):
-                some = own[start : start + OFFSETS_PER_CALL]
+            for some in batched(own, OFFSETS_PER_CALL, strict=False):
                 async with asyncio.timeout(2 * TIMEOUT_S):
                     done = await receive(some)
                 copied.update((some[index], None) for index in done)

@@ -6,7 +6,7 @@ No group is read from that topic. It exists only in a namespace where a client h
 import struct
 from collections.abc import Sequence
 from dataclasses import replace
-from itertools import count
+from itertools import batched, count
 from typing import Final
 
 from broker.api.internal_topics import GROUP_TOPICS, OFFSETS_TOPIC, is_offsets_topic
@@ -43,8 +43,8 @@ class OffsetsTopic:
         producer = await self._forwarder.open(name.full, source.local, fresh=False)
         try:
             sequence_ids = count(producer.last_sequence_id + 1, COMMITS_PER_BATCH)
-            for start in range(0, len(commits), COMMITS_PER_BATCH):
-                records = [_record(*one) for one in commits[start : start + COMMITS_PER_BATCH]]
+            for some in batched(commits, COMMITS_PER_BATCH, strict=False):
+                records = [_record(*one) for one in some]
                 batch = encode_batch(
                     source.local,
                     next(sequence_ids),

@@ -1,6 +1,7 @@
 """The groups and committed offsets that the topic of a coordinator stores."""
 
 from collections.abc import Iterator, Sequence
+from itertools import batched
 from typing import Final
 
 from broker.features.groups.api import NO_OFFSET, AssignedMember, Commit, CommitSource
@@ -176,8 +177,8 @@ class GroupStore:
 
 def committed(group: str, commits: Sequence[Commit]) -> Iterator[OffsetsCommitted]:
     """Split commits into records of a bounded size."""
-    for start in range(0, len(commits), COMMITS_PER_RECORD):
-        yield OffsetsCommitted(group, tuple(commits[start : start + COMMITS_PER_RECORD]))
+    for some in batched(commits, COMMITS_PER_RECORD, strict=False):
+        yield OffsetsCommitted(group, some)
 
 
 def assigned(group: str, deletions: Sequence[Commit]) -> Iterator[PartitionsAssigned]:

@@ -1,6 +1,7 @@
 """Checks the acknowledgements of a transaction for conflicts, and makes their records (X6)."""
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import batched
 from typing import Final
 
 from broker.api.requests import MessagePosition
@@ -89,10 +90,8 @@ def records_for(
     entries, transaction_id = tuple(wanted.values()), transaction.info.transaction_id
     floor = cumulative.first_ordinal + cumulative.mask.bit_length() if cumulative else 0
     return [
-        AcknowledgementsPending(
-            transaction_id, cursor, entries[at : at + ENTRIES_PER_RECORD], floor
-        )
-        for at in range(0, len(entries), ENTRIES_PER_RECORD)
+        AcknowledgementsPending(transaction_id, cursor, some, floor)
+        for some in batched(entries, ENTRIES_PER_RECORD, strict=False)
     ]
 
 

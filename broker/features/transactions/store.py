@@ -3,6 +3,7 @@
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import batched
 from typing import Final
 
 from cachetools import FIFOCache
@@ -126,5 +127,5 @@ class TransactionStore:
 
 def added(transaction_id: int, topics: Sequence[str]) -> Iterator[ParticipantsAdded]:
     """Split participants into records of a bounded size."""
-    for start in range(0, len(topics), TOPICS_PER_RECORD):
-        yield ParticipantsAdded(transaction_id, tuple(topics[start : start + TOPICS_PER_RECORD]))
+    for some in batched(topics, TOPICS_PER_RECORD, strict=False):
+        yield ParticipantsAdded(transaction_id, some)

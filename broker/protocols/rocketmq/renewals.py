@@ -5,6 +5,7 @@ import math
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import batched
 from typing import Final
 
 from broker.access.rules import CONSUME
@@ -140,8 +141,8 @@ class Renewals:
         self.forget(caller, group, ack_ids)
         with suppress(SubscriptionNotFound):
             async with self._gateway.request(caller.principal, CONSUME, *group) as request:
-                for at in range(0, len(ack_ids), MAX_MESSAGES):
-                    await request.give_back(ack_ids[at : at + MAX_MESSAGES])
+                for some in batched(ack_ids, MAX_MESSAGES, strict=False):
+                    await request.give_back(some)
 
     async def _run(self, client: _Client) -> None:
         limits, clock = self._limits, self._clock
@@ -169,8 +170,8 @@ class Renewals:
         min_age_s = limits.lease_s / RENEWALS_PER_LEASE / 2
         due = [one for one, age_s in ages_s.items() if age_s >= min_age_s and one not in stuck]
         with suppress(MagnetarError):  # the next round tries again
-            for at in range(0, len(due), MAX_MESSAGES):
-                await self._extend(client, group, due[at : at + MAX_MESSAGES])
+            for some in batched(due, MAX_MESSAGES, strict=False):
+                await self._extend(client, group, some)
 
     async def _extend(
         self, client: _Client, group: GroupSubscription, ack_ids: Sequence[str]

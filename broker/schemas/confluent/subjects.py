@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
+from itertools import batched
 from typing import Final, NoReturn
 
 from broker.access.context import require_principal
@@ -171,8 +172,7 @@ class Subjects:
             for one in every
             if is_wanted(one.name) and await self.allows(GET_SCHEMA, resource_of(one))
         ]
-        for start in range(0, len(subjects), CONCURRENT_READS):
-            some = subjects[start : start + CONCURRENT_READS]
+        for some in batched(subjects, CONCURRENT_READS, strict=False):
             histories = await asyncio.gather(*map(self.histories.read, some))
             for subject, history in zip(some, histories, strict=True):
                 for one in await versions_in(subject, history):

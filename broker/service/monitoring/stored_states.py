@@ -7,6 +7,7 @@ crash, the result may include a last change that was not confirmed, and that the
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from itertools import batched
 from typing import Any, Final, NamedTuple, cast
 
 from cachetools import LRUCache
@@ -134,7 +135,7 @@ class StoredStates:
         stored = await StateLog.preview(record.state_ledgers, self._ledgers)
         own = [one for one in stored if one[1:] and one[1] in records.readers]
         decoded: list[object] = []
-        for start in range(0, len(own), RECORDS_PER_TURN):
-            decoded += map(self._records.decode, own[start : start + RECORDS_PER_TURN])
+        for some in batched(own, RECORDS_PER_TURN, strict=False):
+            decoded += map(self._records.decode, some)
             await yield_to_loop()
         return decoded, sum(map(len, own))

@@ -5,6 +5,7 @@ The ledgers need new ids: the original may still use the old ones, or bookies ha
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import batched
 from typing import Final
 
 from broker.features.groups.api import Commit
@@ -287,8 +288,8 @@ class PartitionCopy:
         bodies = [self._context.table.encode(record) async for record in in_turns(kept)]
 
         async def entries() -> AsyncIterator[Sequence[bytes]]:
-            for start in range(0, len(bodies), RECORDS_PER_WRITE):
-                yield bodies[start : start + RECORDS_PER_WRITE]
+            for some in batched(bodies, RECORDS_PER_WRITE, strict=False):
+                yield some
 
         if bodies:
             ledger_id = await self._context.new_ledger()

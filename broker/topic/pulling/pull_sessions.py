@@ -10,7 +10,7 @@ import heapq
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import starmap
+from itertools import batched, starmap
 from typing import Protocol
 
 from broker.api.requests import (
@@ -238,9 +238,9 @@ class PullSessions:
             for key, time_ms in settlement.append_times_ms.items()
             if found is None or found[1].append_time_ms(key) != time_ms
         ]
-        for at in range(0, len(unknown), CONCURRENT_READS):
+        for some in batched(unknown, CONCURRENT_READS, strict=False):
             try:
-                await all_done(starmap(self._check_entry, unknown[at : at + CONCURRENT_READS]))
+                await all_done(starmap(self._check_entry, some))
             finally:
                 self._host.refuse_if_closing()
 

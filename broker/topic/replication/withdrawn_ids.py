@@ -6,6 +6,7 @@ the peer's copies are not taken for duplicates. The same goes for ledgers that t
 """
 
 from collections.abc import Iterable, Iterator
+from itertools import batched
 from typing import Final
 
 from broker.topic.log.holes import Hole
@@ -101,10 +102,8 @@ def _rename(replica: Replica, runs: list[OriginRun]) -> None:
         return
     for record in replica.state.changes():  # a replay must find the runs that are renamed
         replica.ledger.write(record, lambda _error: None)
-    for start in range(0, len(runs), RUNS_PER_RECORD):
-        replica.record(
-            RunsAdded(scheduled=False, runs=tuple(runs[start : start + RUNS_PER_RECORD]))
-        )
+    for some in batched(runs, RUNS_PER_RECORD, strict=False):
+        replica.record(RunsAdded(scheduled=False, runs=some))
 
 
 def refuse_if_undecided(replica: Replica) -> None:

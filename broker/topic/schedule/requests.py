@@ -7,7 +7,7 @@ is stored in the topic's log.
 
 import asyncio
 from collections.abc import Sequence
-from itertools import takewhile
+from itertools import batched, takewhile
 from typing import TYPE_CHECKING, Final
 
 from broker.topic.schedule.core import Known, State
@@ -71,8 +71,8 @@ class Requests:
                     others[place] = known
             await asyncio.gather(
                 *(
-                    self._schedule.record_cancelled(tuple(targets[at : at + TARGETS_PER_RECORD]))
-                    for at in range(0, len(targets), TARGETS_PER_RECORD)
+                    self._schedule.record_cancelled(some)
+                    for some in batched(targets, TARGETS_PER_RECORD, strict=False)
                 )
             )
             results.update((target.place, ScheduleResult.CANCELLED) for target in targets)

@@ -6,6 +6,7 @@ its messages. The cursor's bit is set once none is left.
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import batched
 from typing import Final
 
 from broker.topic.state.cursor import Cursor
@@ -103,5 +104,5 @@ class EncryptedBatches:
 
     def _records(self, name: str, ordinals: Iterable[int]) -> Iterator[PartlyAcknowledged]:
         batches = [(ordinal, self.left[ordinal]) for ordinal in ordinals if ordinal in self.left]
-        for start in range(0, len(batches), BATCHES_PER_RECORD):
-            yield PartlyAcknowledged(name, tuple(batches[start : start + BATCHES_PER_RECORD]))
+        for some in batched(batches, BATCHES_PER_RECORD, strict=False):
+            yield PartlyAcknowledged(name, some)

@@ -5,6 +5,7 @@ Other code may read its `cursor`, `counts`, `passed` and `aborted`, but never ch
 """
 
 from collections.abc import Iterable, Sequence
+from itertools import batched
 from typing import Final, NamedTuple
 
 from broker.topic.state.aborted_inputs import AbortedInputs
@@ -290,8 +291,8 @@ class Progress:
     def _acknowledged_above_floor(self) -> list[StateRecord]:
         floor, chunks = self.cursor.floor, self.cursor.chunks()
         return [
-            Acknowledged(self._name, floor, tuple(chunks[start : start + CHUNKS_PER_RECORD]))
-            for start in range(0, len(chunks), CHUNKS_PER_RECORD)
+            Acknowledged(self._name, floor, some)
+            for some in batched(chunks, CHUNKS_PER_RECORD, strict=False)
         ]
 
     def seek_written(self, floor: int) -> None:

@@ -8,6 +8,7 @@ A message stays a suspect until it is acknowledged, even if the topic moves to a
 """
 
 from collections.abc import Iterable, Iterator
+from itertools import batched
 
 from broker.topic.state.cursor import Cursor
 from broker.topic.state.ordinal_heap import OrdinalHeap
@@ -104,5 +105,5 @@ class Suspects:
 
     def _records(self, name: str, ordinals: Iterable[int]) -> Iterator[Suspected]:
         marks = [(first, self._masks[first]) for first in sorted(ordinals)]
-        for start in range(0, len(marks), ENTRIES_PER_RECORD):
-            yield Suspected(name, tuple(marks[start : start + ENTRIES_PER_RECORD]))
+        for some in batched(marks, ENTRIES_PER_RECORD, strict=False):
+            yield Suspected(name, some)

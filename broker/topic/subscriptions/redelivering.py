@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import batched
 
 from broker.api.requests import MessagePosition
 from broker.settings import BrokerLimits
@@ -60,10 +61,10 @@ class Redelivering:
     ) -> None:
         """Redeliver a long list of messages in chunks, yielding to the event loop between them."""
         limit = self._limits.acknowledge_positions
-        for start in range(0, len(positions), limit):
+        for some in batched(positions, limit, strict=False):
             await yield_to_loop()
             if not session.closed:
-                self._fail_positions(session, positions[start : start + limit], failure)
+                self._fail_positions(session, some, failure)
 
     def _fail_positions(
         self, session: ConsumerSession, positions: Sequence[MessagePosition], failure: Failure

@@ -5,6 +5,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
+from itertools import batched
 from typing import Any, Final
 
 from magnetar.links.stream import when_done
@@ -126,8 +127,7 @@ class Renewals:
         """
         presented, problem = await self._current(), ""
         outdated = [name for name, stream in streams.items() if stream.presented != presented]
-        for first in range(0, len(outdated), MAX_STREAMS_PER_RENEWAL):
-            stream_ids = outdated[first : first + MAX_STREAMS_PER_RENEWAL]
+        for stream_ids in batched(outdated, MAX_STREAMS_PER_RENEWAL, strict=False):
             request = pb.RenewCredentialsRequest(stream_ids=stream_ids).SerializeToString()
             reply = pb.RenewCredentialsReply.FromString(
                 await self._call(address, request, presented)

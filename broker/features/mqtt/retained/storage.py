@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from dataclasses import replace
+from itertools import batched
 from typing import Final, NoReturn
 
 from broker.features.mqtt.context import MqttContext, MqttHost
@@ -346,8 +347,8 @@ class RetainedStorage:
 
 async def _sorted_rows(recent: Recent) -> AsyncIterator[list[Row]]:
     keys = recent.keys()
-    for first in range(0, len(keys), PAGE_KEYS):
-        yield [recent.rows[one] for one in keys[first : first + PAGE_KEYS]]
+    for some in batched(keys, PAGE_KEYS, strict=False):
+        yield [recent.rows[one] for one in some]
 
 
 def _with_run(

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import batched
 from typing import Final, Protocol
 
 from broker.api.requests import Delivery, Part
@@ -204,9 +205,9 @@ class Receiver:
         self._is_flushing = False
         self._shared.clear()
         outcomes, self._outcomes = [*self._outcomes.items()], {}
-        for start in range(0, len(outcomes), MAX_OUTCOMES):
+        for some in batched(outcomes, MAX_OUTCOMES, strict=False):
             request = pb.Request()
-            for (kind, consumer, entry, count), mask in outcomes[start : start + MAX_OUTCOMES]:
+            for (kind, consumer, entry, count), mask in some:
                 request.settle.outcomes.add(
                     kind=kind,
                     consumer=consumer,

@@ -9,6 +9,7 @@ import logging
 from collections.abc import AsyncIterable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import batched
 
 from broker.cluster.catalog.topic_catalog import TopicCatalog
 from broker.service.administration.backups.original_ledgers import copy_ledgers
@@ -96,8 +97,7 @@ class Ledgers:
         own, of_original = await self._all()
         found = sorted({**own, **of_original}.items())
         described: list[UnclaimedLedger] = []
-        for start in range(0, len(found), DESCRIBED_AT_ONCE):
-            some = found[start : start + DESCRIBED_AT_ONCE]
+        for some in batched(found, DESCRIBED_AT_ONCE, strict=False):
             described += await asyncio.gather(
                 *(self._describe(number, uploads, is_own=number in own) for number, uploads in some)
             )

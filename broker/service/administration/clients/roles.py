@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from itertools import chain
+from itertools import batched, chain
 from operator import attrgetter
 from typing import Final
 
@@ -195,6 +195,6 @@ async def _each[Item, Result](
     read: Callable[[Item], Awaitable[Result]], items: Sequence[Item]
 ) -> list[Result]:
     found: list[Result] = []
-    for start in range(0, len(items), READS_AT_ONCE):
-        found += await asyncio.gather(*map(read, items[start : start + READS_AT_ONCE]))
+    for some in batched(items, READS_AT_ONCE, strict=False):
+        found += await asyncio.gather(*map(read, some))
     return found

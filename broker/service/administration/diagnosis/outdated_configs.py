@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from itertools import batched
 from typing import Final
 
 from broker.access.context import require_principal
@@ -36,8 +37,8 @@ class OutdatedConfigs:
                 if finding := await suspended_expiry.of_namespace(broker, tenant, namespace):
                     found.append(finding)
                 names = await PolicyRepository(self._store).topics(tenant, namespace)
-                for start in range(0, len(names), READS_AT_ONCE):
-                    some = [*map(TopicName.parse, names[start : start + READS_AT_ONCE])]
+                for some_names in batched(names, READS_AT_ONCE, strict=False):
+                    some = [*map(TopicName.parse, some_names)]
                     found += filter(None, await asyncio.gather(*map(self.of_topic, some)))
                     found += filter(
                         None, [await suspended_expiry.of_topic(broker, name) for name in some]

@@ -6,6 +6,7 @@ Everything is in the metadata, so no other broker is asked and no topic is loade
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import batched
 from typing import Final, NamedTuple, Self
 
 from broker.access.rules import GET_SCHEMA, Resource, namespace_resource
@@ -119,14 +120,13 @@ class Schemas:
         """Return one page of subjects. Only the histories of that page are read."""
         COLUMNS.check(page)
         namespaces, visible = await self._namespaces(tenant, namespace), list[Subject]()
-        for start in range(0, len(namespaces), CONCURRENT_READS):
-            some = namespaces[start : start + CONCURRENT_READS]
+        for some in batched(namespaces, CONCURRENT_READS, strict=False):
             for subjects in await asyncio.gather(*map(self._visible, some)):
                 visible += subjects
         shown, info = COLUMNS.page_of(visible, page)
         rows = list[SchemaSubject]()
-        for start in range(0, len(shown), CONCURRENT_READS):
-            rows += await asyncio.gather(*map(self._row, shown[start : start + CONCURRENT_READS]))
+        for some_shown in batched(shown, CONCURRENT_READS, strict=False):
+            rows += await asyncio.gather(*map(self._row, some_shown))
         return SubjectList(tuple(rows), info)
 
     async def _namespaces(self, tenant: str, namespace: str) -> Sequence[Resource]:

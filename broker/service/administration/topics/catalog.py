@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from itertools import batched
 
 from broker.access.control import TopicFilter
 from broker.cluster.catalog.internal_topic_rules import InternalTopicRules
@@ -62,8 +63,7 @@ class AdministeredCatalog:
     async def existing_among(self, topics: Sequence[str]) -> list[str]:
         """Return the topics that exist, in the given order."""
         found = []
-        for start in range(0, len(topics), MAX_CONCURRENT_PARTITIONS):
-            some = topics[start : start + MAX_CONCURRENT_PARTITIONS]
+        for some in batched(topics, MAX_CONCURRENT_PARTITIONS, strict=False):
             records = await asyncio.gather(*map(self._catalog.find, map(TopicName.parse, some)))
             found += [name for name, record in zip(some, records, strict=True) if record]
         return found

@@ -9,7 +9,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from itertools import chain, islice
+from itertools import batched, chain, islice
 from typing import Final, NamedTuple
 
 from broker.topic.schedule.core import ScheduleCore, State
@@ -165,8 +165,8 @@ class Admission:
         digests = dict.fromkeys(chain.from_iterable(held.last for held in first))
         unread = list(filter(self._is_unread, digests))
         try:
-            for at in range(0, len(unread), READS_AT_ONCE):
-                await all_done(map(self._read_one, unread[at : at + READS_AT_ONCE]))
+            for some in batched(unread, READS_AT_ONCE, strict=False):
+                await all_done(map(self._read_one, some))
         except MagnetarError as error:
             if self._runs == list(self._core.runs.values()):  # else a merge has deleted the run
                 _log.warning("cannot read the keys of the schedule: %s", error)

@@ -21,8 +21,8 @@ class LazyGroup(TaskGroup):
     }
     _own: MutableMapping[str, Any] | None = None
 
-    @property
     @override
+    @property
     def commands(self) -> MutableMapping[str, Any]:
         """The subcommands, by name."""
         if self._own is None:
@@ -32,7 +32,6 @@ class LazyGroup(TaskGroup):
         return self._own
 
     @commands.setter
-    @override
     def commands(self, given: MutableMapping[str, Any]) -> None:
         """Ignore the empty mapping that Click assigns when it creates the group."""
 

@@ -5,6 +5,7 @@ import unicodedata
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import fields
+from itertools import batched
 from typing import Any, Final
 
 from magnetar.abridge import quoted
@@ -45,8 +46,8 @@ async def _export_scope(transport: Transport, scope: str) -> Document:
             for name in names:
                 found[name] = await _export_scope(transport, f"{scope}/{name}" if scope else name)
         else:
-            for start in range(0, len(names), PAGE_NAMES):
-                request = pb.ExportResourcesRequest(names=names[start : start + PAGE_NAMES])
+            for some in batched(names, PAGE_NAMES, strict=False):
+                request = pb.ExportResourcesRequest(names=some)
                 found |= await _call(transport, "ExportResources", request, scope)
         if found:
             section[key] = found
