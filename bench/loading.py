@@ -16,9 +16,9 @@ from typing import Final
 
 import uvloop
 
+from bench.large_cluster.servers import Servers, cpu_s_of, running
+from bench.large_cluster.traffic import traffic_on
 from bench.many_topics import AS_SHIPPED
-from bench.old_cluster.servers import Servers, cpu_s_of, running
-from bench.old_cluster.traffic import traffic_on
 from bench.percentiles import Figures
 from bench.report import machine
 from magnetar import Client

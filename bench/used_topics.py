@@ -14,8 +14,8 @@ from typing import Final
 
 import uvloop
 
-from bench.old_cluster.servers import Servers, running
-from bench.old_cluster.traffic import ActiveTopic, Traffic, traffic_on
+from bench.large_cluster.servers import Servers, running
+from bench.large_cluster.traffic import ActiveTopic, Traffic, traffic_on
 from bench.peers.servers.magnetar import unpack_last_release
 from bench.percentiles import Figures
 from server.local.processes import stop

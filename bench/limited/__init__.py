@@ -1,1 +1,1 @@
-"""What `bench.overload` and `bench.scale_out` share: servers with limits, and a checked load."""
+"""The parts of `bench.scale_out`: servers with limits, and a checked load."""

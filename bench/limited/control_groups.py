@@ -68,12 +68,6 @@ class ControlGroups(ExitStack):
                 (group / "cpu.cfs_quota_us").write_text(str(quota_us or -1))
             (group / "cgroup.procs").write_text(str(pid))
 
-    def peak_bytes(self, name: str) -> int:
-        """Return a group's highest memory use, or its current use before Linux 5.19 with v2."""
-        group = self._group("memory", name)
-        files = ["memory.max_usage_in_bytes", "memory.peak", "memory.current"]
-        return next(int((group / file).read_text()) for file in files if (group / file).exists())
-
     def _group(self, controller: str, name: str) -> Path:
         parent = self._parents.get("" if self._is_v2 else controller)
         if parent is None:

@@ -20,7 +20,6 @@ from magnetar.errors import MagnetarError
 
 NUMBER_BYTES: Final = 20
 PADDING: Final = os.urandom(1_024 - NUMBER_BYTES)
-MAX_PENDING_MESSAGES: Final = 14_000
 """This many fit into a producer's default queue."""
 AT_ONCE: Final = 16
 LIMIT_S: Final = 120
@@ -127,7 +126,6 @@ class Load:
         self._consumers: list[Consumer] = []
         self.publishers: dict[str, Publisher] = {}
         self._consumed = 0
-        self._not_queued = 0
 
     async def open(
         self, topics: int, prefix: str = "load", *, consuming: Sequence[Client] = ()
@@ -165,24 +163,10 @@ class Load:
 
         await for_each(publish, self.publishers.values(), len(self.publishers))
 
-    async def offer(self, messages_per_s: float) -> None:
-        """Publish at this rate, whatever is confirmed: an open loop. A full queue drops a batch."""
-        due_s = time.monotonic()
-        for number, publisher in enumerate(cycle(self.publishers.values())):
-            due_s += self._batch_messages / messages_per_s
-            while due_s > time.monotonic():
-                await asyncio.sleep(TICK_S)
-            if number % len(self.publishers) == 0:
-                await asyncio.sleep(0)  # receipts must be read also while this loop is late
-            if publisher.pending < MAX_PENDING_MESSAGES:
-                await publisher.send_batch()
-            else:
-                self._not_queued += self._batch_messages
-
     def counts(self) -> Figures:
         publishers = self.publishers.values()
         return {
-            "offered": sum(publisher.sent for publisher in publishers) + self._not_queued,
+            "offered": sum(publisher.sent for publisher in publishers),
             "confirmed": sum(publisher.confirmed for publisher in publishers),
             "failed": sum(publisher.failed for publisher in publishers),
             "consumed": self._consumed,

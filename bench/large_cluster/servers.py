@@ -4,7 +4,6 @@ import asyncio
 import json
 import os
 import signal
-import socket
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -13,12 +12,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.many_topics import AS_SHIPPED
-from server.local.commands import magnetar, tree_environment
-from server.local.ports import LOOPBACK
+from server.local.commands import tree_environment
 from server.local.process_cluster import ProcessCluster
 from tests.zookeeper_server import ZooKeeperServer
 
-LIMIT_S: Final = 3_600
 REPORT_LIMIT_S: Final = 120
 
 
@@ -44,33 +41,11 @@ class Servers:
         path.unlink()
         return report
 
-    def zookeeper_requests(self) -> int:
-        with socket.create_connection((LOOPBACK, self.zookeeper.port), REPORT_LIMIT_S) as link:
-            link.sendall(b"srvr")
-            return int(link.makefile().read().partition("Received: ")[2].split()[0])
-
     def cpu_s(self) -> float:
         """Return the CPU time of all running servers."""
         children = self.cluster.children.values()
         pids = [self.zookeeper.pid, *(child.pid for child in children if child.alive)]
         return sum(map(cpu_s_of, pids))
-
-    async def tool(self, *arguments: str) -> None:
-        """Run a command of the operator. Raises RuntimeError if it fails."""
-        log = self.cluster.directory / "tool.log"
-        with log.open("w") as output:
-            process = await asyncio.create_subprocess_exec(
-                *magnetar(*arguments, "--metadata", self.cluster.metadata_url),
-                env=os.environ | tree_environment(),
-                stdout=output,
-                stderr=output,
-            )
-        try:
-            if await process.wait():
-                raise RuntimeError(f"magnetar {' '.join(arguments)}: {log.read_text()[-2_000:]}")
-        finally:
-            if process.returncode is None:
-                process.kill()
 
     def kill_all(self) -> None:
         for child in self.cluster.children.values():

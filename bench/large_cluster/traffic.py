@@ -8,11 +8,12 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Final
 
-from bench.old_cluster.data import AT_ONCE, TIMEOUT_MS
 from magnetar import Client, Consumer, InitialPosition, Producer
 from magnetar.concurrency.together import for_each
 from magnetar.errors import OperationTimeout
 
+AT_ONCE: Final = 128
+TIMEOUT_MS: Final = 600_000
 SPARE_ACKNOWLEDGEMENTS: Final = 20
 """Ageing stops this far before a snapshot, because a checkpoint adds some records too."""
 
