@@ -1,5 +1,6 @@
 """The records of bookies: their registrations, addresses and disk identities (cookies)."""
 
+import builtins
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
@@ -175,7 +176,7 @@ class BookieRepository:
         """Remove the bookie's registration, if it exists."""
         await self._registrations.withdraw(paths.bookie(bookie_id))
 
-    async def list(self) -> list[BookieRegistration]:
+    async def list(self) -> builtins.list[BookieRegistration]:
         """Return the running bookies, sorted by id."""
         values = await self._registrations.values(paths.BOOKIES)
         return sorted(map(decode_bookie, values.values()), key=lambda bookie: bookie.bookie_id)

@@ -1,5 +1,6 @@
 """The registrations of running brokers."""
 
+import builtins
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
@@ -230,7 +231,7 @@ class BrokerRepository:
         """Return a broker's registration. Raises NotFound only if the broker is not registered."""
         return decode_broker((await self._store.get(paths.broker(broker_id))).value)
 
-    async def list(self) -> list[BrokerRegistration]:
+    async def list(self) -> builtins.list[BrokerRegistration]:
         """Return the running brokers, sorted by id."""
         values = await self._registrations.values(paths.BROKERS)
         return sorted(map(decode_broker, values.values()), key=lambda broker: broker.broker_id)

@@ -3,6 +3,7 @@
 A record holds no position, because the group is a subscription of each of its topics.
 """
 
+import builtins
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -67,7 +68,7 @@ class ShareGroupRepository:
     def watch_at(self, path: str, callback: Callable[[], None]) -> Cancel:
         return self._store.watch(path, callback)
 
-    async def list(self, tenant: str, namespace: str) -> list[ShareGroupRecord]:
+    async def list(self, tenant: str, namespace: str) -> builtins.list[ShareGroupRecord]:
         """Return the records of a namespace, sorted by name."""
         remaining, found = iter(await self.paths(tenant, namespace)), []
 

@@ -1,5 +1,6 @@
 """Tenants, namespaces, and the policies of the cluster, a namespace or a topic."""
 
+import builtins
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -248,7 +249,7 @@ class TenantRepository:
         """
         await delete_settled(self._store, paths.tenant(name), version)
 
-    async def list(self) -> list[str]:
+    async def list(self) -> builtins.list[str]:
         """Return the sorted names of all tenants."""
         return await _names(self._store, paths.TENANTS)
 
@@ -296,7 +297,7 @@ class NamespaceRepository:
         """
         await delete_settled(self._store, paths.namespace(tenant, name), version)
 
-    async def list(self, tenant: str) -> list[str]:
+    async def list(self, tenant: str) -> builtins.list[str]:
         """Return the sorted names of a tenant's namespaces."""
         return await _names(self._store, paths.tenant(tenant))
 

@@ -1,6 +1,7 @@
 """Stores each topic's owner and ledgers in one record, so that one compare-and-set updates both."""
 
 import asyncio
+import builtins
 import logging
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -455,7 +456,7 @@ class TopicRepository:
         except (AlreadyClosed, MetadataError) as error:
             _log.info("unused pages of ledgers will be deleted later: %s", error)
 
-    async def list(self, tenant: str, namespace: str) -> list[str]:
+    async def list(self, tenant: str, namespace: str) -> builtins.list[str]:
         """Return the sorted full names of a namespace's topics.
 
         The list includes both partitioned topics and their partitions. It is not a consistent

@@ -4,6 +4,7 @@
 A record is lost when the metadata is restored from a backup that is older than the ledger.
 """
 
+import builtins
 from contextlib import suppress
 from enum import Enum
 
@@ -76,7 +77,7 @@ class UnclaimedLedgers:
             return 0
         return RecordReader("bookie report", record.value).number("below")
 
-    async def list(self) -> list[LedgerId]:
+    async def list(self) -> builtins.list[LedgerId]:
         """Return the sorted ids of the ledgers that await an operator's decision after a metadata
         restore.
         """

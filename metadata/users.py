@@ -1,6 +1,7 @@
 """Stored users, with one record per user. The tenant "" means the cluster."""
 
 import asyncio
+import builtins
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
@@ -209,7 +210,7 @@ class UserRepository:
         """Delete a user. Raises NotFound."""
         await delete_settled(self._store, paths.user(tenant, name))
 
-    async def list(self, tenant: str) -> list[str]:
+    async def list(self, tenant: str) -> builtins.list[str]:
         """Return the sorted names of a tenant's users."""
         folder = paths.users_of(tenant)
         names: list[str] = []

@@ -1,6 +1,7 @@
 """Changes the users that are stored in the cluster. The tenant "" means the cluster."""
 
 import asyncio
+import builtins
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -114,7 +115,7 @@ class UserAdministration:
     async def get(self, tenant: str, name: str) -> UserRecord:
         return (await self._existing(tenant, user_name(name)))[0]
 
-    async def list(self, tenant: str) -> list[str]:
+    async def list(self, tenant: str) -> builtins.list[str]:
         """Return the sorted names of a tenant's users."""
         await self._check_tenant(tenant)
         return await self._users.list(tenant)

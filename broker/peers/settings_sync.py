@@ -33,7 +33,7 @@ _log = logging.getLogger(__name__)
 
 
 class PeerSettingsSync:
-    """Keeps the settings of the peer of `calls` up to date."""
+    """The tasks that keep one peer cluster's copy of the shared settings up to date."""
 
     def __init__(self, reader: OfferReader, calls: SettingsCalls, clock: Clock) -> None:
         self._reader = reader

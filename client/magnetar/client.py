@@ -658,7 +658,7 @@ class Client(Handling, Closable):
         )
 
     @property
-    def admin(self) -> Admin:
+    def admin(self) -> "Admin":  # noqa: UP037 (the module is loaded at its first use)
         """The administration client.
 
         If the service URL lists several sites (clusters), administration calls always go to the

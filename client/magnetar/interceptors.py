@@ -5,16 +5,13 @@ If an interceptor raises an exception, the exception is logged and the message c
 
 import logging
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
+import magnetar
 from magnetar.errors import InvalidArgument
 from magnetar.message import Message
 from magnetar.message_id import MessageId
 from magnetar.outgoing_message import OutgoingMessage
 from magnetar.scheduled_id import ScheduledId
-
-if TYPE_CHECKING:
-    from magnetar.receiving.consuming import Consumer
 
 _log = logging.getLogger(__name__)
 
@@ -65,7 +62,7 @@ class ConsumerInterceptor:
     exception, the exception is logged and the message continues unchanged.
     """
 
-    def before_receive(self, consumer: Consumer, message: Message) -> Message:
+    def before_receive(self, consumer: magnetar.Consumer, message: Message) -> Message:
         """Inspect or replace a message before the application receives it.
 
         Args:
@@ -79,7 +76,7 @@ class ConsumerInterceptor:
         return message
 
     def on_acknowledge(
-        self, consumer: Consumer, message: Message | MessageId, cumulative: bool
+        self, consumer: magnetar.Consumer, message: Message | MessageId, cumulative: bool
     ) -> None:
         """Observe an acknowledgement. It may not be durable yet.
 
@@ -90,7 +87,7 @@ class ConsumerInterceptor:
         """
 
     def on_negative_acknowledge(
-        self, consumer: Consumer, message: Message | MessageId, reason: str
+        self, consumer: magnetar.Consumer, message: Message | MessageId, reason: str
     ) -> None:
         """Observe a negative acknowledgement, a rejection or an acknowledgement timeout.
 
@@ -144,7 +141,7 @@ class ConsumerInterceptors:
     def __init__(self, chain: Iterable[ConsumerInterceptor]) -> None:
         self._chain = tuple(chain)
 
-    def before_receive(self, consumer: Consumer, message: Message) -> Message:
+    def before_receive(self, consumer: magnetar.Consumer, message: Message) -> Message:
         for one in self._chain:
             try:
                 changed = one.before_receive(consumer, message)
@@ -158,7 +155,7 @@ class ConsumerInterceptors:
         return message
 
     def on_acknowledge(
-        self, consumer: Consumer, message: Message | MessageId, cumulative: bool
+        self, consumer: magnetar.Consumer, message: Message | MessageId, cumulative: bool
     ) -> None:
         for one in self._chain:
             try:
@@ -167,7 +164,7 @@ class ConsumerInterceptors:
                 _log_failure(one, "on_acknowledge")
 
     def on_negative_acknowledge(
-        self, consumer: Consumer, message: Message | MessageId, reason: str
+        self, consumer: magnetar.Consumer, message: Message | MessageId, reason: str
     ) -> None:
         for one in self._chain:
             try:

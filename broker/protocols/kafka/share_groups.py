@@ -1,5 +1,6 @@
 """The members of share groups, and the listing and deletion of these groups."""
 
+import builtins
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Final
@@ -108,7 +109,7 @@ class ShareGroups:
             )
         return response
 
-    def _valid(self, names: Iterable[str]) -> list[str]:
+    def _valid(self, names: Iterable[str]) -> builtins.list[str]:
         found = []
         for name in names:
             with suppress(InvalidTopicName):

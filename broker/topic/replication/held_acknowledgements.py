@@ -47,7 +47,7 @@ def _has_waiting_letters(part: TopicStats) -> bool:
 
 
 class HeldAcknowledgements:
-    """Watches the target topics, in one task that runs while anything is withheld."""
+    """The acknowledgements that wait for their copies. One task watches the target topics."""
 
     def __init__(
         self,

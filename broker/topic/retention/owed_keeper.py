@@ -117,7 +117,10 @@ class OwedKeeper:
         return self._task
 
     def _must_copy(self, owed: Owed, end: int) -> bool:
-        """A copy may be empty. It still lets an older hold release this part of the log."""
+        """Return whether the log below the ordinal `end` must be copied before it is deleted.
+
+        That may find no message to copy. It still records that the log up to `end` is not needed.
+        """
         return self.can_copy and max(self.runs.below, owed.next_from(0)) < end
 
     @property

@@ -6,6 +6,7 @@ is stored in the topic's log.
 """
 
 import asyncio
+import builtins
 from collections.abc import Sequence
 from itertools import batched, takewhile
 from typing import TYPE_CHECKING, Final
@@ -46,7 +47,7 @@ class Requests:
 
     async def cancel(
         self, places: Sequence[SchedulePlace], *, only_from: ScheduleMark | None = None
-    ) -> list[ScheduleResult]:
+    ) -> builtins.list[ScheduleResult]:
         """Cancel delayed messages. `only_from` is a condition, as in `move`."""
         results: dict[SchedulePlace, ScheduleResult] = {}
         left = list(dict.fromkeys(places))

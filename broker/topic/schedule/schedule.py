@@ -6,6 +6,7 @@ When nothing more is due, firing pauses briefly, so that the next entry holds mo
 """
 
 import asyncio
+import builtins
 import heapq
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -435,7 +436,7 @@ class Schedule:
 
     # --- administration
 
-    async def cancel(self, places: Sequence[SchedulePlace]) -> list[ScheduleResult]:
+    async def cancel(self, places: Sequence[SchedulePlace]) -> builtins.list[ScheduleResult]:
         return await self._requests.cancel(places)
 
     async def move(

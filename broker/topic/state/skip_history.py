@@ -16,7 +16,7 @@ from broker.topic.state.record_fields import FieldReader, Writer
 from broker.topic.state.record_format import RecordFormat
 
 MAX_RANGES: Final = 128
-"""Beyond it, the oldest ranges become one whose cause is unknown."""
+"""The most ranges in a history. Beyond that, the oldest are merged, and lose their causes."""
 NO_END: Final = 1 << 62
 KIND: Final = 143
 
@@ -74,7 +74,7 @@ FORMAT: Final = RecordFormat(
 
 
 class SkipHistory:
-    """Ascending, disjoint ranges of ordinals, each with its cause."""
+    """The messages that a cursor has skipped, as ascending ranges of ordinals with their causes."""
 
     __slots__ = ("_ranges",)
 

@@ -18,6 +18,8 @@ from magnetar.errors import ConnectionFailed
 
 
 class AbsentConsumers:
+    """The disconnected consumers of a subscription that may still reconnect."""
+
     def __init__(self, subscription: HelperHost) -> None:
         self._subscription = subscription
         self._timers: dict[ConsumerSession, asyncio.TimerHandle] = {}

@@ -126,7 +126,7 @@ class Client(Closable):
         return super()._created_before_fork and self._client._connections.event_loop.used
 
     @property
-    def admin(self) -> Admin:
+    def admin(self) -> "Admin":  # noqa: UP037 (the module is loaded at its first use)
         """The blocking administration client.
 
         If the service URL lists several sites (clusters), administration calls always go to the

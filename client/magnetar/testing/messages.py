@@ -14,7 +14,7 @@ _entry_ids = count()
 def make_message[Value = Any](
     value: Value,
     *,
-    schema: Schema[Value] | None = None,
+    schema: "Schema[Value] | None" = None,  # noqa: UP037 (the SDK is loaded by the call)
     topic: str = "test",
     properties: Mapping[str, str] | None = None,
     partition_key: str | None = None,
@@ -23,7 +23,7 @@ def make_message[Value = Any](
     event_timestamp: int | None = None,
     redelivery_count: int = 0,
     priority: int = 0,
-) -> Message[Value]:
+) -> "Message[Value]":  # noqa: UP037
     """Return a message as a consumer would receive it, for calling a handler directly.
 
     Args:

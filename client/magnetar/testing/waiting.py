@@ -25,7 +25,7 @@ def wait_until_drained(
 
 
 def wait_until_drained(
-    client: magnetar.Client | magnetar.sync.Client,
+    client: "magnetar.Client | magnetar.sync.Client",  # noqa: UP037 (the call loads the SDK)
     topic: str,
     subscription: str,
     *,

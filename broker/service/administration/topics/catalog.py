@@ -1,6 +1,7 @@
 """The topic operations that use only the metadata store, and so can run on any broker."""
 
 import asyncio
+import builtins
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import batched
@@ -60,7 +61,7 @@ class AdministeredCatalog:
         """Return the topic's creation time. Raises TopicNotFound."""
         return (await self._catalog.existing(name)).created_ms
 
-    async def existing_among(self, topics: Sequence[str]) -> list[str]:
+    async def existing_among(self, topics: Sequence[str]) -> builtins.list[str]:
         """Return the topics that exist, in the given order."""
         found = []
         for some in batched(topics, MAX_CONCURRENT_PARTITIONS, strict=False):

@@ -114,7 +114,7 @@ class Output:
         return sum(end <= read for end in accumulate(map(len, lines)))
 
 
-def _small_pipe() -> select.poll | None:
+def _small_pipe() -> "select.poll | None":  # noqa: UP037 (at run time, `poll` is a function)
     """Shrink the buffer of the stdout pipe to one memory page, and return a poller for the pipe.
 
     A pipe of that size is writable only when it is empty, so the poller shows when everything
