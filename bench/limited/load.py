@@ -20,7 +20,6 @@ from magnetar.errors import MagnetarError
 
 NUMBER_BYTES: Final = 20
 PADDING: Final = os.urandom(1_024 - NUMBER_BYTES)
-"""This many fit into a producer's default queue."""
 AT_ONCE: Final = 16
 LIMIT_S: Final = 120
 CLOSE_LIMIT_S: Final = 5

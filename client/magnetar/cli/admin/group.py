@@ -21,8 +21,8 @@ class LazyGroup(TaskGroup):
     }
     _own: MutableMapping[str, Any] | None = None
 
+    @property  # type: ignore[explicit-override]  # mypy misses it on a property with a setter
     @override
-    @property
     def commands(self) -> MutableMapping[str, Any]:
         """The subcommands, by name."""
         if self._own is None:
