@@ -46,7 +46,9 @@ class DeadLetterTargets:
         stored = self._log.managed.record.dead_letter_topics
         if unexplained := set(stored).difference(self._named()):  # only the list records rejections
             for subscription in self._subscriptions.values():
-                subscription.has_rejected |= subscription.dead_letter_target in unexplained
+                subscription.dead_lettering.has_rejected |= (
+                    subscription.dead_lettering.target in unexplained
+                )
         if self._named() != stored:
             self.store_soon()
 
@@ -78,13 +80,13 @@ class DeadLetterTargets:
     def _named(self) -> tuple[str, ...]:
         sends_expired = self._policies().dead_letter_expired
         targets = {
-            (not subscription.options.dead_letter_topic, subscription.dead_letter_target)
+            (not subscription.options.dead_letter_topic, subscription.dead_lettering.target)
             for subscription in self._subscriptions.values()
             if not subscription.is_queue
             and (
                 subscription.options.dead_letter_topic
-                or subscription.max_deliveries
-                or subscription.has_rejected
+                or subscription.dead_lettering.max_deliveries
+                or subscription.dead_lettering.has_rejected
                 or sends_expired
             )
         }

@@ -162,7 +162,7 @@ class Inactivity:
         return bool(
             subscription.consumers
             or subscription.absences
-            or subscription.is_forwarding
+            or subscription.dead_lettering.is_forwarding
             or topic.subscribing.is_opening(subscription.group or subscription.name)
             or topic.standby
             or any(

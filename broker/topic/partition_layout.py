@@ -179,7 +179,7 @@ class PartitionLayout:
         if topic.schedule.count or topic.schedule.in_flight:
             yield "it has delayed messages"
         for subscription in topic.subscriptions():
-            if subscription.name and subscription.backlog_messages:
+            if subscription.name and subscription.backlog.messages:
                 yield f"subscription {subscription.name!r} has a backlog"
         if log.managed.entries or log.pending_entries or topic.is_forwarding:
             yield "it has messages that retention has not deleted"

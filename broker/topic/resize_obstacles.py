@@ -119,7 +119,7 @@ def _absent_names(topic: Topic) -> Iterator[str]:
 async def _risk_of_stopping(subscription: Subscription, log: TopicLog, now_ms: int) -> str:
     """An ordered subscription passes a resize only when it has acknowledged all before it (Z3)."""
     cursor = subscription.cursor
-    if not subscription.view.mode.guarded or not subscription.backlog_messages:
+    if not subscription.view.mode.guarded or not subscription.backlog.messages:
         return ""
     if _has_failed_message(subscription):
         return "has a failed message, which would hold up all keys at a resize"
@@ -127,7 +127,7 @@ async def _risk_of_stopping(subscription: Subscription, log: TopicLog, now_ms: i
     last = _last_consumed(cursor, log)
     if last > cursor.floor and await _append_time_ms(log, last) - oldest_ms > STUCK_MS:
         return "has left an old message unacknowledged, and would stop at a resize"
-    if now_ms - oldest_ms > STUCK_MS and not subscription.max_deliveries:
+    if now_ms - oldest_ms > STUCK_MS and not subscription.dead_lettering.max_deliveries:
         return (
             "has an old backlog and no dead-letter policy, so one message that keeps failing would"
             " stop it at a resize"

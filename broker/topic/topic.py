@@ -316,7 +316,10 @@ class Topic:
         """Whether messages are waiting to be moved to a dead-letter topic, or back out of one."""
         return bool(
             self.forward_queues.waiting_messages
-            or any(one.is_forwarding for one in self.state.subscriptions.values())
+            or any(
+                subscription.dead_lettering.is_forwarding
+                for subscription in self.state.subscriptions.values()
+            )
         )
 
     def subscriptions(self) -> list[Subscription]:
@@ -377,7 +380,7 @@ class Topic:
         for counter in self.traffic_counters():
             counter.sample(now_s)
         for subscription in self.state.subscriptions.values():
-            subscription.lag_meter.sample(subscription.lag_totals)
+            subscription.backlog.lag_meter.sample(subscription.backlog.lag_totals)
 
     def refuse_if_closing(self) -> None:
         if self.closing:
@@ -439,7 +442,7 @@ class Topic:
         self.replication.forwarded(plan)
         subscription = self.state.subscriptions.get(plan.name)
         target = TopicName.parse(plan.target).base.full
-        if subscription is not None and subscription.dead_letter_target in (target, plan.target):
+        if subscription is not None and subscription.dead_lettering.target in (target, plan.target):
             for part in plan.parts:
                 subscription.passing_mask(part.first_ordinal, part.mask, Cause.DEAD_LETTERED)
 
@@ -650,7 +653,7 @@ class Topic:
         for subscription in self.subscriptions():
             subscription.policies_changed()
             if rules != self.policies.dead_letter_policies:
-                subscription.dead_letter_policies_changed()
+                subscription.dead_lettering.policies_changed()
         self.quota.check_soon()
         self.expiry_timer.check_soon()
         self.log.managed.policy = log_policy

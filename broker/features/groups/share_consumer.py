@@ -282,7 +282,9 @@ class ShareConsumer:
         limit = self.rules.max_deliveries
         self.session.negative([x.position for x in locks if x.deliveries < limit], reason=reason)
         if dropped := self._dead_letter([x for x in locks if x.deliveries >= limit], reason):
-            self._subscription.exhausted_messages += sum(one.mask.bit_count() for one in dropped)
+            self._subscription.dead_lettering.exhausted_messages += sum(
+                one.mask.bit_count() for one in dropped
+            )
             self._acknowledge(dropped)
 
     def _dead_letter(self, locks: Sequence[Lock], reason: str) -> Sequence[Lock]:

@@ -177,7 +177,7 @@ class ExchangeDeadLetters(DeadLetters):
                 targets = [one for one in routed if not is_cycle(message, one.name)]
                 counters.dead_lettered += bool(targets)
                 counters.discarded += not targets
-                self._subscription.dead_lettered_messages += bool(targets)
+                self._subscription.dead_lettering.dead_lettered_messages += bool(targets)
                 if not targets:
                     self.lost_messages += 1
                     self.last_lost = sample_of(message)

@@ -21,7 +21,8 @@ from broker.features.queues.ttl_history import NO_TTL, TtlHistory
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.on_done import done
 from broker.topic.subscriptions.queue_operations import QueueOperations
-from broker.topic.subscriptions.subscription import QueueOverrides, Subscription
+from broker.topic.subscriptions.queue_overrides import QueueOverrides
+from broker.topic.subscriptions.subscription import Subscription
 from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.abridge import quoted
 from magnetar.errors import ConsumerBusy, MagnetarError, ResourceInUse, TopicNotFound
@@ -406,7 +407,7 @@ class OwnedQueue:
         If there are conditions and they hold, the queue is sealed for `SEAL_S`.
         """
         with suppress(MagnetarError):
-            if self.subscription.backlog_messages:
+            if self.subscription.backlog.messages:
                 await self.apply_new_rules()
             await self.subscription.backlog_expiry.run_now()
         self.wake()
@@ -475,7 +476,7 @@ class OwnedQueue:
         """Return the time until the next scan. Without dead letters, maintenance is soon enough."""
         if self.rules.dead_letter_exchange is None:
             return None
-        if self.subscription.policies.expiry_suspended and self.subscription.backlog_messages:
+        if self.subscription.policies.expiry_suspended and self.subscription.backlog.messages:
             return RETRY_S  # the queue stays loaded, to forward its dead letters afterwards
         due_ms = await self.subscription.backlog_expiry.run_now()
         return None if due_ms is None else max(due_ms - self.clock.wall_ms(), 0) / 1000

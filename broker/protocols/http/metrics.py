@@ -350,7 +350,7 @@ def _of_subscriptions(subscriptions: Sequence[Subscription]) -> dict[str, Value]
         "queue_dead_letter_problems": sum(
             isinstance(one, ExchangeDeadLetters) and bool(one.problem) for one in letters
         ),
-        "backlog_messages": sum(one.backlog_messages for one in subscriptions),
+        "backlog_messages": sum(subscription.backlog.messages for subscription in subscriptions),
         "subscriptions": len(subscriptions),
         "consumers": sum(len(one.consumers) for one in subscriptions),
         "expired_messages": sum(one.expiry.expired_messages for one in subscriptions),

@@ -170,14 +170,14 @@ class BrokerHttp:
                         "forward_problems": topic.forward_queues.problems,
                         "subscriptions": [
                             {
-                                "name": group_of(one.name),
-                                "member": one.member,
-                                "type": one.kind.name.lower(),
-                                "consumers": len(one.consumers),
-                                "backlog": one.backlog_messages,
-                                "blocked": one.view.read_problem,
+                                "name": group_of(subscription.name),
+                                "member": subscription.member,
+                                "type": subscription.kind.name.lower(),
+                                "consumers": len(subscription.consumers),
+                                "backlog": subscription.backlog.messages,
+                                "blocked": subscription.view.read_problem,
                             }
-                            for one in topic.subscriptions()
+                            for subscription in topic.subscriptions()
                         ],
                     }
                     for topic in topics[:1_000]

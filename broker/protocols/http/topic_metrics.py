@@ -95,16 +95,20 @@ _TOPIC: Final[Mapping[str, _Line[Series] | _Sum]] = {
     ),
     "topic_backlog_messages": _of_subscriptions(
         "Messages not acknowledged yet, summed over the subscriptions.",
-        lambda one: one.backlog_messages if one.name else 0,
+        lambda subscription: subscription.backlog.messages if subscription.name else 0,
     ),
     _UNATTENDED: _of_subscriptions(
         "Messages not acknowledged yet by subscriptions that have no consumer, without dead letters"
         " that wait for a redrive.",
-        lambda one: 0 if one.consumers or one.name == REDRIVE else one.backlog_messages,
+        lambda subscription: (
+            0
+            if subscription.consumers or subscription.name == REDRIVE
+            else subscription.backlog.messages
+        ),
     ),
     _DEAD_LETTERS: _of_subscriptions(
         "Dead letters that wait in their dead-letter topic for a redrive.",
-        lambda one: one.backlog_messages if one.name == REDRIVE else 0,
+        lambda subscription: subscription.backlog.messages if subscription.name == REDRIVE else 0,
     ),
     "topic_group_backlog_messages": _Sum(
         "Unaborted messages after the committed offsets of Kafka consumer groups.",
@@ -157,7 +161,7 @@ _TOPIC: Final[Mapping[str, _Line[Series] | _Sum]] = {
 }
 _SUBSCRIPTION: Final[Mapping[str, _Line[Subscription]]] = {
     "subscription_backlog_messages": _Line(
-        "Messages not acknowledged yet.", lambda one: one.backlog_messages
+        "Messages not acknowledged yet.", lambda subscription: subscription.backlog.messages
     ),
     "subscription_unacknowledged_messages": _Line(
         "Messages delivered and not acknowledged yet.",
@@ -277,7 +281,10 @@ class TopicSnapshot:
             labels = meters.namespace, meters.topic
             self._add_topic(labels, topic)
             if meters.topic:
-                named += [(one.backlog_messages, one) for one in topic.state.subscriptions.values()]
+                named += [
+                    (subscription.backlog.messages, subscription)
+                    for subscription in topic.state.subscriptions.values()
+                ]
                 groups += [(size, (*labels, name)) for name, size in group_backlogs(topic).items()]
             measured += 1 + len(topic.state.subscriptions)
             if measured >= ITEMS_PER_PAUSE:

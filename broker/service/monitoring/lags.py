@@ -50,19 +50,20 @@ class LagSubject(NamedTuple):
 
 
 def of_loaded(topic: Topic) -> Iterator[LagSubject]:
-    for one in topic.state.subscriptions.values():
-        messages = one.backlog_messages
+    for subscription in topic.state.subscriptions.values():
+        messages = subscription.backlog.messages
         yield LagSubject(
             kind=SUBSCRIPTION.code,
-            name=one.name,
+            name=subscription.name,
             backlog_messages=messages,
-            oldest_ms=messages and topic.backlogs.estimated_ms(Hold(SUBSCRIPTION, one.name, 0)),
-            is_upper_bound=one.is_backlog_upper_bound,
-            unacknowledged_messages=one.view.messages_in_flight,
-            consumers=len(one.consumers),
-            is_durable=one.durable,
-            totals=one.lag_totals,
-            meter=one.lag_meter,
+            oldest_ms=messages
+            and topic.backlogs.estimated_ms(Hold(SUBSCRIPTION, subscription.name, 0)),
+            is_upper_bound=subscription.backlog.is_upper_bound,
+            unacknowledged_messages=subscription.view.messages_in_flight,
+            consumers=len(subscription.consumers),
+            is_durable=subscription.durable,
+            totals=subscription.backlog.lag_totals,
+            meter=subscription.backlog.lag_meter,
         )
     yield from groups_of(topic)
 

@@ -310,8 +310,8 @@ def _readings(topic: Topic) -> Iterator[_Reading]:
             broadcasts.setdefault(subscription.group, []).append(subscription)
         if subscription.member or not subscription.durable:
             continue
-        totals = subscription.lag_totals
-        backlog = subscription.backlog_messages
+        totals = subscription.backlog.lag_totals
+        backlog = subscription.backlog.messages
         if queue is not None and queue.subscription is subscription:
             backlog = queue.length.messages + subscription.view.messages_in_flight
         yield _Reading(
@@ -327,10 +327,10 @@ def _readings(topic: Topic) -> Iterator[_Reading]:
         yield _Reading(
             key=SeriesKey(SUBSCRIPTION.code, name),
             counts={member.traffic: member.traffic.messages for member in members},
-            backlog=max(member.backlog_messages for member in members),
+            backlog=max(member.backlog.messages for member in members),
             held=sum(member.view.messages_in_flight for member in members),
-            acknowledged=sum(member.lag_totals.acknowledged for member in members),
-            failed=sum(member.lag_totals.failed for member in members),
+            acknowledged=sum(member.backlog.lag_totals.acknowledged for member in members),
+            failed=sum(member.backlog.lag_totals.failed for member in members),
         )
     if (groups := topic.features.get(Groups)) is not None:
         for name, lag in group_backlogs(topic).items():

@@ -77,7 +77,7 @@ def usage_of_loaded(
         store_only_bytes=topic.log.managed.record.store_only_bytes,
         backlog_messages=own.messages,
         feature_backlog_messages=sum(one.messages for one in of_features),
-        dead_letters=0 if redrive is None else redrive.backlog_messages,
+        dead_letters=0 if redrive is None else redrive.backlog.messages,
         subscriptions=len(subscriptions),
         consumers=_consumers_of(topic),
         scheduled_messages=topic.schedule.count,

@@ -18,6 +18,7 @@ from broker.api.requests import (
 from broker.topic.dispatch.consumed_log import ConsumedLog
 from broker.topic.dispatch.consumer import Consumer
 from broker.topic.dispatch.dispatcher import Dispatcher
+from broker.topic.dispatch.host import DispatchBacklog, DispatchDeadLetters
 from broker.topic.dispatch.view import DispatchView
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.on_done import OnDone
@@ -58,16 +59,16 @@ class ConsumerHost(Protocol):
     def topic_name(self) -> str: ...
 
     @property
-    def backlog_messages(self) -> int: ...
+    def backlog(self) -> DispatchBacklog: ...
+
+    @property
+    def dead_lettering(self) -> DispatchDeadLetters: ...
 
     @property
     def lowest_floor(self) -> int: ...
 
     @property
     def waits_for_other_partitions(self) -> bool: ...
-
-    @property
-    def max_deliveries(self) -> int: ...
 
     def start_again(self, session: ConsumerSession) -> None:
         """Note that this consumer's client has dropped all its messages."""
@@ -188,12 +189,12 @@ class ConsumerSession(Consumer):
     @property
     def backlog_messages(self) -> int:
         """The subscription's number of unacknowledged messages."""
-        return self._subscription.backlog_messages
+        return self._subscription.backlog.messages
 
     @property
     def max_deliveries(self) -> int:
         """Number of deliveries before a message is dead-lettered, or 0 for no limit."""
-        return self._subscription.max_deliveries
+        return self._subscription.dead_lettering.max_deliveries
 
     @property
     def acknowledgements_may_wait(self) -> bool:

@@ -430,7 +430,7 @@ class Dispatcher[C: Consumer]:
         """Tell the consumers of a terminated topic if no more messages can reach them."""
         if not self.view.delivered_everything:
             return
-        if self.mode.sharing and self._host.backlog_messages:
+        if self.mode.sharing and self._host.backlog.messages:
             return  # unacknowledged messages may still be redelivered to any consumer
         for consumer in self.consumers:
             if not consumer.end_notified and self._picker.is_active(consumer):

@@ -60,13 +60,13 @@ class Expiry:
         Each item is a pair: the offset of the entry's first message, and a bitmap of the messages
         that reached the limit.
         """
-        times, counts = self._host.max_deliveries, self._host.progress.counts
+        times, counts = self._host.dead_lettering.max_deliveries, self._host.progress.counts
         for first in counts.delivered_at_least(times) if times else ():
             yield first, counts.mask_delivered(first, times)
 
     def exhausted(self, entry: StoredEntry) -> int:
         """Return a bitmap of the entry's messages that reached `max_deliveries`."""
-        times = self._host.max_deliveries
+        times = self._host.dead_lettering.max_deliveries
         return self._host.progress.counts.mask_delivered(entry.first_ordinal, times) if times else 0
 
     def begin_pass(self, now_ms: int, policies: TopicPolicies) -> None:
@@ -74,7 +74,9 @@ class Expiry:
         self._now_ms = now_ms
         self._ttl_ms = policies.message_ttl_ms
         self._dead_letters = (
-            self._host.dead_letters if policies.dead_letter_expired and self._host.durable else None
+            self._host.dead_lettering.forwarder
+            if policies.dead_letter_expired and self._host.durable
+            else None
         )
 
     def may_apply(self, first: int, end: int, appended_ms: int) -> bool:
@@ -183,7 +185,9 @@ class Expiry:
             if was_full and not self.full:
                 self._host.wake()
 
-        self._host.dead_letters.forward(self._host.name, entry, mask, deliveries, reason, done)
+        self._host.dead_lettering.forwarder.forward(
+            self._host.name, entry, mask, deliveries, reason, done
+        )
 
     def forget_below(self, floor: int) -> None:
         """Stop tracking the acknowledged entries before the message offset `floor`."""

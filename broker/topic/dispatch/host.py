@@ -10,6 +10,25 @@ from broker.topic.state.transaction_state import TransactionState
 from tenants.policies import TopicPolicies
 
 
+class DispatchBacklog(Protocol):
+    """The members of `BacklogFigures` that dispatch uses."""
+
+    @property
+    def messages(self) -> int:
+        """The number of unacknowledged messages."""
+
+
+class DispatchDeadLetters(Protocol):
+    """The members of `SubscriptionDeadLetters` that dispatch uses."""
+
+    @property
+    def max_deliveries(self) -> int:
+        """The number of deliveries before a message is dead-lettered, or 0 for no limit."""
+
+    @property
+    def forwarder(self) -> DeadLetters: ...
+
+
 class DispatchHost(FilterHost, Protocol):
     name: str
     durable: bool
@@ -28,14 +47,10 @@ class DispatchHost(FilterHost, Protocol):
     def reads_compacted(self) -> bool: ...
 
     @property
-    def backlog_messages(self) -> int: ...
+    def backlog(self) -> DispatchBacklog: ...
 
     @property
-    def max_deliveries(self) -> int:
-        """Number of deliveries before a message is dead-lettered, or 0 for no limit."""
-
-    @property
-    def dead_letters(self) -> DeadLetters: ...
+    def dead_lettering(self) -> DispatchDeadLetters: ...
 
     def apply_collected(self) -> None:
         """Apply the acknowledgements that were collected while a consumer followed the log."""

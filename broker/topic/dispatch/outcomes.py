@@ -152,7 +152,9 @@ class OutcomeHandler:
         """
         delay_s = history.left_s(self._clock.wall_ms()) if history.due_ms else 0.0
         is_pending = mask & self._progress.counts.pending_in(entry.first_ordinal)
-        if not (delay_s or is_pending or 0 < self._host.max_deliveries <= history.count):
+        if not (
+            delay_s or is_pending or 0 < self._host.dead_lettering.max_deliveries <= history.count
+        ):
             return False
         self._wait(Returned.untracked(entry, keys), mask, history, delay_s)
         return True
@@ -164,7 +166,7 @@ class OutcomeHandler:
         reason = first_bytes(failure.reason, MAX_REASON_BYTES) or reason
         blocks_key = failure.blocks_key and (failure.counted or failure.delay_s > 0)
         if failure.is_final:
-            redelivered = max(redelivered, self._host.max_deliveries - 1)
+            redelivered = max(redelivered, self._host.dead_lettering.max_deliveries - 1)
         if failure.suspect:
             self._progress.suspect(returned.first_ordinal, mask)
         delay_ms = round(failure.delay_s * 1000)
@@ -196,7 +198,7 @@ class OutcomeHandler:
             wait = Wait.TIME
             due_s = self._clock.monotonic_s() + PENDING_S
             history = replace(history, blocks_key=True)
-        elif is_rejected or 0 < self._host.max_deliveries <= history.count:
+        elif is_rejected or 0 < self._host.dead_lettering.max_deliveries <= history.count:
             wait = Wait.DEAD_LETTER
         elif delay_s > 0:
             wait = Wait.TIME
@@ -255,7 +257,7 @@ class OutcomeHandler:
 
     def exhaust_waiting(self) -> None:
         """Dead-letter the messages that wait for a redelivery which the limit no longer allows."""
-        limit = self._host.max_deliveries
+        limit = self._host.dead_lettering.max_deliveries
         exhausted = [
             (entry, part.mask, FailureHistory(part.redelivered, reason=part.reason))
             for entry in (self._outstanding.waiting if limit else ())
@@ -296,7 +298,7 @@ class OutcomeHandler:
                 if not self._dead_lettering[key]:
                     del self._dead_lettering[key]
 
-        self._host.dead_letters.forward(
+        self._host.dead_lettering.forwarder.forward(
             self._host.name,
             entry,
             mask,

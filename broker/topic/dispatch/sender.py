@@ -126,7 +126,7 @@ class Sender:
             self.step = self._pace.step(
                 now_s=self._clock.monotonic_s(),
                 acknowledged=outstanding.acknowledged,
-                undelivered=host.backlog_messages - taken,
+                undelivered=host.backlog.messages - taken,
                 consumers=self._consumers,
             )
 
@@ -381,7 +381,7 @@ class Sender:
         ):
             delivery = delivery._replace(
                 suspects=found.to_bytes((found.bit_length() + 7) // 8, "little"),
-                last_chance=0 < self.host.max_deliveries <= redelivered + 1,
+                last_chance=0 < self.host.dead_lettering.max_deliveries <= redelivered + 1,
             )
         self._served[consumer] = None
         consumer.offer(delivery, messages, size_bytes)

@@ -39,27 +39,13 @@ dead-letter topics would create new dead-letter topics forever.
 """
 
 
-class DeadLetterSource(QueueHost, Protocol):
-    """The members of `Subscription` that `TopicDeadLetters` uses."""
-
-    dead_lettered_messages: int
-    """The number of messages dead-lettered since the topic was loaded."""
-
-    @property
-    def dead_letter_target(self) -> str:
-        """The full name of the dead-letter topic, which can change over time."""
-
-    @property
-    def dead_letter_roles(self) -> tuple[str, ...]: ...
-
-
 class DeadLetterHost(Protocol):
     """The members of `Topic` that `TopicDeadLetters` uses."""
 
     @property
     def name(self) -> str: ...
 
-    def queue_hosts(self) -> Mapping[str, DeadLetterSource]:
+    def queue_hosts(self) -> Mapping[str, QueueHost]:
         """Return the topic's subscriptions by name."""
 
 
@@ -169,7 +155,7 @@ class TopicDeadLetters:
             nonlocal left
             host = self._host.queue_hosts().get(subscription)
             if host is not None:
-                host.dead_lettered_messages += (left & settled).bit_count()
+                host.dead_lettering.dead_lettered_messages += (left & settled).bit_count()
             left &= ~settled
             if not left:
                 done(None)
@@ -177,7 +163,7 @@ class TopicDeadLetters:
         host = self._host.queue_hosts().get(subscription)
         if not mask or host is None:
             return
-        topic, target, group = self._host.name, host.dead_letter_target, group_of(subscription)
+        topic, target, group = self._host.name, host.dead_lettering.target, group_of(subscription)
         labels = DeadLetterLabels(
             topic,
             TopicName.parse(topic).partition,
@@ -189,7 +175,12 @@ class TopicDeadLetters:
             member=member_of(subscription),
         )
         # Messages planned for a former target go there: only it knows whether they arrived.
-        former = planned(host.forward_plans, entry, mask, lambda other: not _belongs(other, target))
+        former = planned(
+            host.dead_lettering.forward_plans,
+            entry,
+            mask,
+            lambda other: not _belongs(other, target),
+        )
         for other, part in former.items():
             self._queue_to(subscription, other).enqueue(entry, part, labels, settled)
             mask &= ~part
@@ -202,7 +193,7 @@ class TopicDeadLetters:
         If the dead-letter topic has changed, the new queue takes over the pending messages of the
         old queues.
         """
-        target = self._host.queue_hosts()[subscription].dead_letter_target
+        target = self._host.queue_hosts()[subscription].dead_lettering.target
         known = target in self._queues.of(subscription)
         queue = self._queue_to(subscription, target)
         if not known:
@@ -247,7 +238,7 @@ class TopicDeadLetters:
             return
         for queue in self._queues.of(subscription).values():
             _renew_roles(queue, host)
-        target = host.dead_letter_target
+        target = host.dead_lettering.target
         removed = [
             queue
             for queue in self._queues.of(subscription).values()
@@ -261,14 +252,14 @@ class TopicDeadLetters:
                 queue.add(pieces)
 
 
-def _renew_roles(queue: ForwardQueue, host: DeadLetterSource) -> None:
+def _renew_roles(queue: ForwardQueue, host: QueueHost) -> None:
     """Update the roles that authorize the queue to publish to the dead-letter topic.
 
     The roles are left unchanged if the queue's target is no longer the subscription's dead-letter
     topic.
     """
-    if _belongs(queue.target, host.dead_letter_target):
-        queue.roles = host.dead_letter_roles
+    if _belongs(queue.target, host.dead_lettering.target):
+        queue.roles = host.dead_lettering.roles
 
 
 def _belongs(target: str, topic: str) -> bool:

@@ -28,6 +28,7 @@ from broker.topic.on_done import OnDone, done
 from broker.topic.rates.byte_budget import ByteBudget
 from broker.topic.state.cursor import Cursor
 from broker.topic.state.state_records import ForwardPlanned
+from broker.topic.subscriptions.dead_lettering import SubscriptionDeadLetters
 from magnetar.entry import NO_SCHEMA_VERSION, EntryView, indexes_of
 from magnetar.errors import (
     CorruptRecord,
@@ -79,8 +80,7 @@ class QueueHost(Protocol):
 
     name: str
     durable: bool
-    forward_plans: dict[str, ForwardPlanned]
-    """For each target topic, the record of the last batch, while its arrival is unconfirmed."""
+    dead_lettering: SubscriptionDeadLetters
 
     @property
     def cursor(self) -> Cursor: ...
@@ -205,7 +205,7 @@ class ForwardQueue:
     @property
     def plan(self) -> ForwardPlanned | None:
         """The record of the last batch while its arrival at the target is unconfirmed, or None."""
-        return self._host.forward_plans.get(self.target)
+        return self._host.dead_lettering.forward_plans.get(self.target)
 
     def enqueue(self, entry: StoredEntry, mask: int, labels: Labels, on_settled: OnSettled) -> None:
         """Queue the messages in `mask` to be copied to the target topic.
@@ -385,7 +385,7 @@ class ForwardQueue:
 
     def _clear_plan(self, plan: ForwardPlanned) -> None:
         if self.plan is plan:
-            del self._host.forward_plans[self.target]
+            del self._host.dead_lettering.forward_plans[self.target]
 
     async def _distribute(self, routes: PartitionRoutes, partitions: int) -> None:
         """Distribute the pending messages to the queues of the target's partitions."""
@@ -436,7 +436,7 @@ class ForwardQueue:
                 return
             self._waiting.put_back(batch.cut())
         plan = ForwardPlanned(self._host.name, self.target, first, batch.parts)
-        self._host.forward_plans[self.target] = plan
+        self._host.dead_lettering.forward_plans[self.target] = plan
         if self._host.durable:
             await self._host.write(plan)
         try:

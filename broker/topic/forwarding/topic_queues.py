@@ -67,7 +67,7 @@ class TopicQueues:
             queue.on_failure, queue.target_subscription = on_failure, target_subscription
         if pass_on is not None and queue.routes is None:
             queue.routes = PartitionRoutes(
-                target, host.forward_plans, context.forwarder, context.clock, pass_on
+                target, host.dead_lettering.forward_plans, context.forwarder, context.clock, pass_on
             )
         return queue
 
@@ -78,7 +78,7 @@ class TopicQueues:
     def resume(self) -> None:
         """Check whether the previous topic owner's unconfirmed batches reached their targets."""
         for name, host in self._host.queue_hosts().items():
-            for target, plan in list(host.forward_plans.items()):
+            for target, plan in list(host.dead_lettering.forward_plans.items()):
                 open_parts = any(
                     part.mask & ~host.cursor.mask(part.first_ordinal, part.mask.bit_length())
                     for part in plan.parts
@@ -86,7 +86,7 @@ class TopicQueues:
                 if open_parts:
                     self.queue(name, target).resume()
                 else:
-                    del host.forward_plans[target]
+                    del host.dead_lettering.forward_plans[target]
 
     def forget(self, subscription: str) -> None:
         """Close the queues of a deleted subscription."""

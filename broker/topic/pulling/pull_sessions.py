@@ -172,7 +172,7 @@ class PullSessions:
         """Return whether the topic is terminated and all its messages are acknowledged."""
         subscription = self._host.subscription_named(opening.subscription, opening.consumer_name)
         return self._host.terminated and (
-            subscription is not None and not subscription.backlog_messages
+            subscription is not None and not subscription.backlog.messages
         )
 
     async def settle(self, settlement: Settlement) -> None:

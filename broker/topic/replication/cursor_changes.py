@@ -332,7 +332,7 @@ class CursorChanges:
         Counts are capped at `max_deliveries - 1`. Otherwise the peer would also reach the delivery
         limit, and both clusters would dead-letter the same message.
         """
-        counts, limit = subscription.counts, subscription.max_deliveries
+        counts, limit = subscription.counts, subscription.dead_lettering.max_deliveries
         if counts.version == view.failures_version:
             return []
         failures = counts.snapshot()

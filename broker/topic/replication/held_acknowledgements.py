@@ -126,7 +126,9 @@ class HeldAcknowledgements:
         subscription = self._replica.ledger.subscriptions.get(name)
         if subscription is None or not self._replica.topic.has_dead_letters:
             return False
-        return TopicName.parse(target).base != TopicName.parse(subscription.dead_letter_target).base
+        return (
+            TopicName.parse(target).base != TopicName.parse(subscription.dead_lettering.target).base
+        )
 
     async def _parts(self, topic: str) -> tuple[TopicStats, ...]:
         try:

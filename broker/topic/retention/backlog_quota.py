@@ -383,9 +383,9 @@ class BacklogQuota:
         holds = self._host.holds
         holds.evicted_below = max(holds.evicted_below, keep_from)
         for subscription in list(self._host.durable_subscriptions()):
-            before = subscription.backlog_messages
+            before = subscription.backlog.messages
             subscription.drop_below(keep_from)
-            evicted = before - subscription.backlog_messages
+            evicted = before - subscription.backlog.messages
             if evicted:
                 name = subscription.name
                 self.evicted[name] = self.evicted.get(name, 0) + evicted

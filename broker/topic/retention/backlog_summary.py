@@ -93,7 +93,7 @@ class BacklogSummary:
     def oldest_ms(self, subscription: Subscription) -> int:
         """Return when the backlog's oldest message was stored, as of the last `read_ages`, or 0."""
         known = self._oldest.get((SUBSCRIPTION.code, subscription.name))
-        return known[1] if known and subscription.backlog_messages else 0
+        return known[1] if known and subscription.backlog.messages else 0
 
     def estimated_ms(self, hold: Hold) -> int:
         """Return about when the oldest message of a backlog was stored, or 0, without I/O.

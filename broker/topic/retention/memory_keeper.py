@@ -237,11 +237,11 @@ class MemoryKeeper:
         for number, subscription in enumerate(self._topic.durable_subscriptions()):
             floor = subscription.cursor.floor
             acknowledged = floor if not number else min(acknowledged, floor)
-            lost = subscription.backlog_messages
+            lost = subscription.backlog.messages
             if moved:
                 subscription.passing(0, ends, Cause.DELETED)
                 subscription.acknowledge_below(ends)
-                lost -= subscription.backlog_messages
+                lost -= subscription.backlog.messages
             if lost:
                 name = subscription.name
                 self.dropped_of[name] = self.dropped_of.get(name, 0) + lost

@@ -148,7 +148,7 @@ class Holds:
         """Return the number of messages that a hold still has to get, for every view of lag."""
         if hold.kind is SUBSCRIPTION:
             subscription = self._subscriptions[hold.name]
-            return 0 if subscription.deleted else subscription.backlog_messages
+            return 0 if subscription.deleted else subscription.backlog.messages
         if hold.kind is PEER:  # it does not get what came from there
             peers = self._replication.peers()
             return sum(one.backlog_messages for one in peers if one.cluster == hold.name)
@@ -161,17 +161,17 @@ class Holds:
     def is_upper_bound(self, hold: Hold) -> bool:
         """Return whether a hold may get fewer messages than `backlog_messages`."""
         if hold.kind is SUBSCRIPTION:
-            return self._subscriptions[hold.name].is_backlog_upper_bound
+            return self._subscriptions[hold.name].backlog.is_upper_bound
         may_omit = hold.is_assumed or self._log.is_compacted_at(self._stored_start(hold))
         return hold.kind.omits_aborted and may_omit and self.backlog_messages(hold) > 0
 
     def backlogs(self) -> list[KindBacklog]:
         """Return the backlog of the subscriptions, and then those of the features' consumers."""
         messages, unattended, is_upper_bound = 0, 0, False
-        for one in self._subscriptions.values():
-            messages += (backlog := one.backlog_messages)
-            is_upper_bound = is_upper_bound or (backlog > 0 and one.is_backlog_upper_bound)
-            if not one.consumers and one.name != REDRIVE:
+        for subscription in self._subscriptions.values():
+            messages += (backlog := subscription.backlog.messages)
+            is_upper_bound = is_upper_bound or (backlog > 0 and subscription.backlog.is_upper_bound)
+            if not subscription.consumers and subscription.name != REDRIVE:
                 unattended += backlog
         total = KindBacklog(SUBSCRIPTION.code, messages, unattended, is_upper_bound)
         return [total, *filter(None, (one.backlog() for one in self._features))]

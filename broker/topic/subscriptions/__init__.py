@@ -11,6 +11,7 @@ Delivery itself is in `broker.topic.dispatch`.
 - `redelivering`: applies negative acknowledgements.
 - `positioning`: starts dispatch at the cursor, and finds the target of a seek.
 - `queue_operations`: what a queue asks of its subscription.
+- `queue_overrides`: the settings that a queue's rules replace.
 - `pending`: what transactions ask of a subscription.
 - `aborts`: redelivers the inputs of aborted transactions before later messages.
 - `epoch_order`: keeps keys in order across a resize.
@@ -23,9 +24,11 @@ Delivery itself is in `broker.topic.dispatch`.
 - `subscription_options`: the stored options for failed messages.
 - `absent_consumers`: reserves a disconnected consumer's messages while it may still reconnect.
 - `expected_consumers`: counts the disconnected consumers that may reconnect.
+- `backlog_figures`: the size of the backlog, and the rates at which it changes.
 - `backlog`: skips, clears or expires the backlog on request.
 - `cleared`, `cleared_subscriptions`: drop the delayed messages of a cleared backlog when due.
 - `backlog_expiry`: expires old messages when no consumer is reading them.
+- `dead_lettering`: the dead-letter policy, and the state of the dead letters.
 - `dead_letter_recovery`: finishes dead-lettering that the topic's previous broker began.
 - `bounds`: logs a warning when a limit blocks delivery.
 - `subscription_report`: builds a subscription's statistics.

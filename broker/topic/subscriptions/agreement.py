@@ -13,10 +13,13 @@ Consumers may differ in what the policy `dead_letter_policies` overrides.
 
 from contextlib import suppress
 from dataclasses import replace
+from typing import Protocol, override
 
 from broker.api.requests import HoldFailedKeys, Joining, OpenConsumer, SubscriptionKind
 from broker.selector import FilterSyntaxError, includes, parse_filter, texts_of, widened
 from broker.topic.state.subscription_name import group_of
+from broker.topic.subscriptions.backlog_figures import BacklogFigures
+from broker.topic.subscriptions.dead_lettering import SubscriptionDeadLetters
 from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.subscription_options import dead_letter_name, failures_block_keys
 from magnetar.errors import ConnectionFailed, ConsumerBusy, InvalidArgument
@@ -25,6 +28,18 @@ from metadata.subscriptions import SubscriptionSettings
 from tenants.group_policies import DeadLetterRule
 
 _OF_DEAD_LETTERS = ("with max_deliveries", "with dead_letter_topic")
+
+
+class AgreementHost(HelperHost, Protocol):
+    """The members of `Subscription` that the checks of settings use."""
+
+    @property
+    @override
+    def backlog(self) -> BacklogFigures: ...
+
+    @property
+    @override
+    def dead_lettering(self) -> SubscriptionDeadLetters: ...
 
 
 def settings_of(request: OpenConsumer, topic: str) -> SubscriptionSettings:
@@ -71,7 +86,7 @@ def check_read_compacted(request: OpenConsumer, settings: SubscriptionSettings) 
 
 def agreed_settings(
     current: SubscriptionSettings,
-    subscription: HelperHost,
+    subscription: AgreementHost,
     kind: SubscriptionKind,
     wanted: SubscriptionSettings,
     joining: Joining,
@@ -92,7 +107,7 @@ def agreed_settings(
         wanted = replace(wanted, tags=current.tags, expression=current.expression)
     if wanted.hold_failed_keys == HoldFailedKeys.FIFO:
         wanted = with_existing_policy(wanted, current)
-    rule = subscription.dead_letter_rule
+    rule = subscription.dead_lettering.rule
     if not subscription.in_use and joining is Joining.NEW:
         if not replace_filter:
             _refuse_narrower_filter(subscription, current, wanted)
@@ -137,7 +152,7 @@ def agreed_settings(
 
 
 def _with_common_filter(
-    subscription: HelperHost,
+    subscription: AgreementHost,
     current: SubscriptionSettings,
     wanted: SubscriptionSettings,
     joining: Joining,
@@ -147,7 +162,9 @@ def _with_common_filter(
     if (current.tags, current.expression) == (wanted.tags, wanted.expression):
         return current, wanted
     try:
-        old, new = (parse_filter(one.tags, one.expression) for one in (current, wanted))
+        old, new = (
+            parse_filter(settings.tags, settings.expression) for settings in (current, wanted)
+        )
         common = widened(old, new)
     except FilterSyntaxError:  # too large together, or stored by a version with a larger syntax
         return current, wanted
@@ -164,19 +181,21 @@ def _with_common_filter(
 
 
 def _refuse_narrower_filter(
-    subscription: HelperHost, current: SubscriptionSettings, wanted: SubscriptionSettings
+    subscription: AgreementHost, current: SubscriptionSettings, wanted: SubscriptionSettings
 ) -> None:
     if (current.tags, current.expression) == (wanted.tags, wanted.expression):
         return
-    if not subscription.claimed_backlog:
+    if not (backlog := subscription.backlog.claimed_messages):
         return
     with suppress(FilterSyntaxError):  # stored by a version with a larger syntax
-        new, old = (parse_filter(one.tags, one.expression) for one in (wanted, current))
+        new, old = (
+            parse_filter(settings.tags, settings.expression) for settings in (wanted, current)
+        )
         if includes(new, old):
             return
     raise InvalidArgument(
         f"the new filter could discard a backlog: subscription {group_of(subscription.name)!r} has"
-        f" {_filter_text(current)}, and up to {subscription.claimed_backlog:,} message(s) wait in"
+        f" {_filter_text(current)}, and up to {backlog:,} message(s) wait in"
         f" {subscription.topic_name}, of which {_filter_text(wanted)} would acknowledge those that"
         " do not match; use a reader or another subscription, or allow that with replace_filter"
         " (--replace-filter)"
@@ -237,7 +256,7 @@ def _with_omitted(
 
 
 def _conflict(
-    subscription: HelperHost,
+    subscription: AgreementHost,
     kind: SubscriptionKind,
     wanted: SubscriptionSettings,
     current: SubscriptionSettings,
@@ -255,7 +274,7 @@ def _conflict(
     if wanted.max_deliveries and wanted.max_deliveries != current.max_deliveries:
         limit = current.max_deliveries or "unlimited"
         return f"with max_deliveries {limit}", str(wanted.max_deliveries)
-    target = current.dead_letter_topic or subscription.dead_letter_target
+    target = current.dead_letter_topic or subscription.dead_lettering.target
     if wanted.dead_letter_topic and wanted.dead_letter_topic != target:
         return f"with dead_letter_topic {target}", wanted.dead_letter_topic
     return None

@@ -45,10 +45,10 @@ async def expire_messages(subscription: Subscription, older_than_ms: int) -> int
 
 async def skip_below(subscription: Subscription, end: int, cause: Cause = Cause.SKIPPED) -> int:
     """Skip all messages before the offset `end`, including prefetched messages."""
-    before = subscription.backlog_messages
+    before = subscription.backlog.messages
     subscription.passing(0, end, cause)
     subscription.acknowledge_below(end)
-    skipped = before - subscription.backlog_messages
+    skipped = before - subscription.backlog.messages
     await subscription.positioning.withdraw_below(end)
     await subscription.flushed()
     return skipped

@@ -62,7 +62,7 @@ class BacklogExpiry:
             self._unfinished = False
             return
         # Messages in flight cannot expire, so there is nothing to read if all are in flight.
-        waiting = host.backlog_messages - self._view.messages_in_flight
+        waiting = host.backlog.messages - self._view.messages_in_flight
         if not host.durable or waiting <= 0 or self._expiry.full or host.awaits_compacted:
             return
         floor = host.cursor.floor
@@ -75,7 +75,7 @@ class BacklogExpiry:
         if self._quiet_until_ms is None or now_ms < self._quiet_until_ms:
             return
         self._expiry.begin_pass(self._clock.wall_ms(), self._host.policies)
-        before = host.backlog_messages
+        before = host.backlog.messages
         ttl_ms = host.policies.message_ttl_ms
         if ttl_ms and not host.policies.dead_letter_expired:
             await self._expire_until(now_ms - ttl_ms, by_ttl=True)
@@ -84,7 +84,7 @@ class BacklogExpiry:
         except BaseException:
             self.changed()  # the scan is incomplete, so the next one must repeat it
             raise
-        if host.backlog_messages < before:
+        if host.backlog.messages < before:
             host.wake()  # expired messages may have counted towards a limit
 
     async def run_without_consumers(self) -> int | None:
@@ -93,7 +93,7 @@ class BacklogExpiry:
         Return the wall-clock time of the next scan in milliseconds, or 0 if the next scan should
         happen soon. Return None if no scan is needed until the backlog changes.
         """
-        if not self._host.backlog_messages:
+        if not self._host.backlog.messages:
             return None
         if self._view.messages_in_flight or self._expiry.full:
             return 0  # a consumer may still reconnect, or the dead-letter topic is slow
@@ -117,10 +117,10 @@ class BacklogExpiry:
         Messages in flight are kept. The discarded messages are not dead-lettered.
         """
         self._expiry.begin_pass(self._clock.wall_ms(), self._host.policies)
-        before = self._host.backlog_messages
+        before = self._host.backlog.messages
         await self._expire_until(self._clock.wall_ms() - age_ms, by_ttl=False, cause=cause)
         self._host.wake()
-        return before - self._host.backlog_messages
+        return before - self._host.backlog.messages
 
     async def count_older_than(self, age_ms: int) -> int:
         """Return the number of messages that `expire_older_than` would discard."""
@@ -142,11 +142,11 @@ class BacklogExpiry:
     def deadlines_ms(self) -> Iterator[int]:
         """Yield when the oldest message expires, or 0 if a scan has to find that out."""
         host = self._host
-        if host.policies.expiry_suspended or not host.backlog_messages:
+        if host.policies.expiry_suspended or not host.backlog.messages:
             return
         if host.cursor.floor != self._seen_floor:
             yield 0
-        elif self._quiet_until_ms is not None and self._lasting_messages != host.backlog_messages:
+        elif self._quiet_until_ms is not None and self._lasting_messages != host.backlog.messages:
             yield self._quiet_until_ms
 
     async def _expire_until(
@@ -171,7 +171,7 @@ class BacklogExpiry:
         if end <= at:
             return
         self._host.dropping(end)
-        before = self._host.backlog_messages
+        before = self._host.backlog.messages
         for first, mask in sorted(self._kept_masks(by_ttl=by_ttl).items()):
             kept_end = first + mask.bit_length()
             if kept_end <= at:
@@ -184,7 +184,7 @@ class BacklogExpiry:
                 self._discard(first + index, first + index + 1, cause)
             at = max(at, min(kept_end, end))
         self._discard(at, end, cause)
-        self._expiry.expired_messages += before - self._host.backlog_messages
+        self._expiry.expired_messages += before - self._host.backlog.messages
 
     def _discard(self, first: int, end: int, cause: Cause) -> None:
         self._host.passing(first, end, cause)
@@ -202,7 +202,7 @@ class BacklogExpiry:
     async def _read_head(self) -> None:
         """Expire messages from the start of the backlog, up to the first unexpired message."""
         floor = self._host.cursor.floor
-        if self._host.backlog_messages == 0:
+        if self._host.backlog.messages == 0:
             return
         self._quiet_until_ms, self._unfinished = None, False
         self._lasting_messages = 0
@@ -213,7 +213,7 @@ class BacklogExpiry:
             if not entries or self._host.awaits_compacted:
                 self._quiet_until_ms = 0  # new messages may follow those in flight
                 if not (entries or self._view.messages_in_flight):
-                    self._lasting_messages = self._host.backlog_messages
+                    self._lasting_messages = self._host.backlog.messages
                 break
             if ttl_ms := self._host.policies.message_ttl_ms:
                 until_ms = self._clock.wall_ms() - ttl_ms

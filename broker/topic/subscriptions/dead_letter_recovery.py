@@ -43,8 +43,10 @@ class DeadLetterRecovery:
 
         Call this after the subscription's state is restored.
         """
-        if self._host.max_deliveries:
-            ordinals = self._host.progress.counts.delivered_at_least(self._host.max_deliveries)
+        if self._host.dead_lettering.max_deliveries:
+            ordinals = self._host.progress.counts.delivered_at_least(
+                self._host.dead_lettering.max_deliveries
+            )
             if ordinals:
                 self._task = asyncio.get_running_loop().create_task(self._recover(ordinals))
 
@@ -80,5 +82,5 @@ class DeadLetterRecovery:
         host, first = self._host, entry.first_ordinal
         mask = full_mask(entry.count) & ~host.cursor.mask(first, entry.count)
         for part, history in host.progress.counts.split(first, mask) if mask else ():
-            if 0 < host.max_deliveries <= history.count:
+            if 0 < host.dead_lettering.max_deliveries <= history.count:
                 host.dispatcher.dead_letter(entry, part, history)

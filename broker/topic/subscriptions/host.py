@@ -16,7 +16,6 @@ from broker.topic.state.state_records import StateRecord
 from ledger.position import Position
 from magnetar.errors import MagnetarError
 from metadata.subscriptions import SubscriptionSettings
-from tenants.group_policies import DeadLetterRule
 
 
 class HelperHost(DispatchHost, Protocol):
@@ -37,22 +36,10 @@ class HelperHost(DispatchHost, Protocol):
     def in_use(self) -> bool: ...
 
     @property
-    def is_forwarding(self) -> bool: ...
-
-    @property
     def awaits_compacted(self) -> bool: ...
 
     @property
     def settings(self) -> SubscriptionSettings: ...
-
-    @property
-    def claimed_backlog(self) -> int: ...
-
-    @property
-    def dead_letter_target(self) -> str: ...
-
-    @property
-    def dead_letter_rule(self) -> DeadLetterRule | None: ...
 
     @property
     def state_problem(self) -> str | None: ...

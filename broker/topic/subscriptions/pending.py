@@ -14,6 +14,7 @@ from broker.topic.state.transaction_state import Ranges
 from broker.topic.subscriptions.aborts import Aborts
 from broker.topic.subscriptions.absent_consumers import AbsentConsumers
 from broker.topic.subscriptions.acknowledging import Acknowledging
+from broker.topic.subscriptions.dead_lettering import SubscriptionDeadLetters
 from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.redelivering import Redelivering
 
@@ -25,6 +26,7 @@ class PendingAcknowledgements:
         "_aborts",
         "_absences",
         "_acknowledging",
+        "_dead_lettering",
         "_expiry",
         "_redelivering",
         "_subscription",
@@ -39,6 +41,7 @@ class PendingAcknowledgements:
         aborts: Aborts,
         absences: AbsentConsumers,
         expiry: Expiry,
+        dead_lettering: SubscriptionDeadLetters,
     ) -> None:
         self._subscription = subscription
         self._acknowledging = acknowledging
@@ -46,6 +49,7 @@ class PendingAcknowledgements:
         self._aborts = aborts
         self._absences = absences
         self._expiry = expiry
+        self._dead_lettering = dead_lettering
 
     def span_of(self, key: EntryKey) -> tuple[int, int] | None:
         """Return an entry's first ordinal and size, if it has messages in flight or waiting."""
@@ -62,10 +66,12 @@ class PendingAcknowledgements:
         would then repeat their results.
         """
         ordinal = last.first_ordinal + last.mask.bit_length() - 1
-        found = self._aborts.overtaken_by(ordinal, abort_epoch)
-        if found and (self._rewind_older_sdk() or not self._aborts.was_sent_before(last, found)):
+        overtaken = self._aborts.overtaken_by(ordinal, abort_epoch)
+        if overtaken and (
+            self._rewind_older_sdk() or not self._aborts.was_sent_before(last, overtaken)
+        ):
             return None
-        return found
+        return overtaken
 
     def _rewind_older_sdk(self) -> bool:
         """Redeliver everything to an SDK that does not follow aborts, and return if it was done.
@@ -76,7 +82,7 @@ class PendingAcknowledgements:
         subscription = self._subscription
         progress = subscription.progress
         dispatcher = subscription.dispatcher
-        is_forwarding = subscription.is_forwarding or self._expiry.dead_lettering_messages
+        is_forwarding = self._dead_lettering.is_forwarding or self._expiry.dead_lettering_messages
         if (
             progress.counts.pending
             or is_forwarding
@@ -105,8 +111,8 @@ class PendingAcknowledgements:
         """Acknowledge the messages of a committed transaction's record."""
         self._acknowledging.apply_collected()
         before = self._acknowledging.mark()
-        for one in record.entries:
-            self._acknowledging.acknowledge_mask(StoredEntry(*one[:4], 0, b""), one.mask)
+        for entry in record.entries:
+            self._acknowledging.acknowledge_mask(StoredEntry(*entry[:4], 0, b""), entry.mask)
         self._acknowledging.acknowledge_below(record.floor)
         self._expiry.forget_below(self._subscription.cursor.floor)
         self._acknowledging.committed(before)
@@ -118,16 +124,16 @@ class PendingAcknowledgements:
         Call this before the outcome is written, so that the next owner has both.
         """
         self._acknowledging.apply_collected()
-        entries = (one for record in records for one in record.entries)
-        self._aborts.protect(entries, max(one.floor for one in records))
+        entries = (entry for record in records for entry in record.entries)
+        self._aborts.protect(entries, max(record.floor for record in records))
 
     def release(self, records: Sequence[AcknowledgementsPending]) -> None:
         """End a transaction's reservations, and redeliver its unacknowledged messages."""
         self._acknowledging.apply_collected()
         progress = self._subscription.progress
-        floor = max(one.floor for one in records)
+        floor = max(record.floor for record in records)
         below = progress.counts.pending_below if floor else 0
-        entries = progress.release((one for record in records for one in record.entries), floor)
+        entries = progress.release((entry for record in records for entry in record.entries), floor)
         entries += self.tracked_before(below) if below else ()
         if entries or progress.cursor.floor < floor:
             self._redelivering.release_pending(entries, floor)

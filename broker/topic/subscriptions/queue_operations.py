@@ -36,7 +36,7 @@ class QueueOperations:
         """The size of the backlog, without the messages in flight or being dead-lettered."""
         taken = self._view.messages_in_flight + self._view.exhausted_messages
         taken += self._subscription.expiry.dead_lettering_messages
-        return max(self._subscription.backlog_messages - taken, 0)
+        return max(self._subscription.backlog.messages - taken, 0)
 
     def in_flight_masks(self) -> dict[int, int]:
         """Return bitmaps of the messages in flight, by the first ordinal of their entry."""

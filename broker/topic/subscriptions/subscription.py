@@ -3,13 +3,16 @@
 Its `Progress` has what is acknowledged, and its `Dispatcher` has what is outstanding. Features and
 administration change both only through this class. Reading `cursor` or `view` first applies the
 collected acknowledgements, so nobody outside sees that they have waited.
+
+Callers use two parts directly: `backlog` counts the unacknowledged messages, and `dead_lettering`
+says when and where failed messages are dead-lettered.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from broker.api.requests import (
     ConsumerEvent,
@@ -26,7 +29,6 @@ from broker.selector import MessageFilter
 from broker.settings import BrokerLimits
 from broker.topic.dispatch.consumed_log import ConsumedLog
 from broker.topic.dispatch.consumer_session import ConsumerSession
-from broker.topic.dispatch.dead_letter_port import DeadLetters
 from broker.topic.dispatch.dispatcher import Dispatcher
 from broker.topic.dispatch.expiry import Expiry
 from broker.topic.dispatch.failure import Failure
@@ -35,7 +37,6 @@ from broker.topic.dispatch.mode import Mode
 from broker.topic.dispatch.new_entries import NewEntries
 from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.dispatch.view import DispatchView
-from broker.topic.lag_meter import LagMeter, LagTotals
 from broker.topic.log.epoch_gate import EpochGate, EpochWait
 from broker.topic.log.log_reader import LogReader
 from broker.topic.log.stored_entry import StoredEntry
@@ -65,9 +66,11 @@ from broker.topic.subscriptions.absent_consumers import AbsentConsumers
 from broker.topic.subscriptions.acknowledging import Acknowledging
 from broker.topic.subscriptions.agreement import agreed_settings
 from broker.topic.subscriptions.backlog_expiry import BacklogExpiry
+from broker.topic.subscriptions.backlog_figures import BacklogFigures
 from broker.topic.subscriptions.bounds import BoundMonitor
 from broker.topic.subscriptions.cleared import Cleared
 from broker.topic.subscriptions.dead_letter_recovery import DeadLetterRecovery
+from broker.topic.subscriptions.dead_lettering import DeadLetteringTopic, SubscriptionDeadLetters
 from broker.topic.subscriptions.epoch_order import EpochOrder
 from broker.topic.subscriptions.expected_consumers import ExpectedConsumers
 from broker.topic.subscriptions.filter_rollout import FilterRollout
@@ -76,18 +79,17 @@ from broker.topic.subscriptions.hidden import skip_hidden
 from broker.topic.subscriptions.pending import PendingAcknowledgements
 from broker.topic.subscriptions.positioning import Positioning
 from broker.topic.subscriptions.progress_writer import ProgressWriter
+from broker.topic.subscriptions.queue_overrides import QueueOverrides
 from broker.topic.subscriptions.redelivering import Redelivering
 from broker.topic.subscriptions.subscription_filter import SubscriptionFilter
 from broker.topic.subscriptions.subscription_options import (
     SubscriptionOptions,
-    dead_letter_rule,
     failures_block_keys,
 )
 from broker.topic.subscriptions.write_timer import WriteTimer
 from broker.topic.traffic import WINDOW_S
 from ledger.position import Position
 from magnetar.concurrency.together import all_done
-from magnetar.dead_letter import default_dead_letter_topic
 from magnetar.errors import (
     ConnectionFailed,
     ConsumerBusy,
@@ -99,7 +101,6 @@ from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.subscriptions import SubscriptionSettings
 from serverlib.runtime.cycles import free_when_unused
-from tenants.group_policies import DeadLetterRule
 from tenants.policies import UNLIMITED, TopicPolicies
 
 SettingsRecord = (
@@ -107,21 +108,14 @@ SettingsRecord = (
 )
 
 
-class SubscriptionHost(Protocol):
+class SubscriptionHost(DeadLetteringTopic, Protocol):
     """The members of `Topic` that `Subscription` uses."""
 
-    policies: TopicPolicies
     dispatch_rates: tuple[RateQueue, ...]
     dispatch_guard: DispatchGuard
     meters: Meters
     write_timer: WriteTimer
     collect_timer: WriteTimer
-
-    @property
-    def name(self) -> str: ...
-
-    @property
-    def dead_letters(self) -> DeadLetters: ...
 
     @property
     def terminated(self) -> bool:
@@ -135,8 +129,6 @@ class SubscriptionHost(Protocol):
         """Append a record to the state ledger. A failure closes the topic."""
 
     async def delete_subscription(self, name: str) -> None: ...
-
-    def dead_letter_topic_changed(self) -> None: ...
 
     async def until_reached(self, wait: EpochWait) -> None: ...
 
@@ -159,16 +151,6 @@ class SubscriptionHost(Protocol):
 
     def check_consumer_limit(self) -> None:
         """Raise ConsumerBusy if the topic has reached its limit of consumers."""
-
-
-class QueueOverrides(NamedTuple):
-    """What a queue's rules replace in its subscription."""
-
-    policies: TopicPolicies
-    max_deliveries: int
-    dead_letters: DeadLetters
-    on_acknowledged: Callable[[Acknowledged], None]
-    may_dispatch: bool = True
 
 
 class Subscription:
@@ -215,7 +197,6 @@ class Subscription:
         self._partition = TopicName.parse(host.name).partition
         self._clock = clock
         self._create_parts(clock)
-        self.lag_meter = LagMeter(self.lag_totals, clock)
         self.delete_record: Callable[[], Awaitable[None]] | None = None
         """A function that deletes the subscription from the metadata store.
 
@@ -229,22 +210,18 @@ class Subscription:
         """Whether its deletion was appended to the state ledger, so that snapshots must omit it."""
         self._closed = False
         self._recalled = False
-        self.has_rejected = False
-        """Whether a consumer has rejected a message, so that its dead-letter topic is in use."""
-        self.dead_lettered_messages = 0
-        self.exhausted_messages = 0
-        """The messages that a share group has dropped at its limit of deliveries."""
-        self.forward_plans: dict[str, ForwardPlanned] = {}
-        """For each target topic, the unconfirmed batch of dead letters or redriven messages.
-
-        A batch stays here until it is known whether the target topic stored the batch.
-        """
         self.created: asyncio.Future[None] | None = None
         """Completes once a new durable subscription is stored. Await it before the first use."""
 
     def _create_parts(self, clock: Clock) -> None:
         log = self._log
         limits = self._limits
+        self.dead_lettering = SubscriptionDeadLetters(
+            self,
+            topic=self._host,
+            options=self.options,
+            recovery=DeadLetterRecovery(self, log, limits, clock),
+        )
         reader = LogReader(
             log, limits, clock, self.wake, lambda: self.cursor.floor, self._notify_held_up
         )
@@ -273,6 +250,14 @@ class Subscription:
             limits=limits,
             clock=clock,
         )
+        self.backlog = BacklogFigures(
+            log=log,
+            progress=self.progress,
+            stored_filter=self.filter,
+            acknowledging=acknowledging,
+            view=self.dispatcher.view,
+            clock=clock,
+        )
         self._redelivering = Redelivering(
             self,
             acknowledging=acknowledging,
@@ -292,12 +277,12 @@ class Subscription:
             aborts=aborts,
             absences=self.absences,
             expiry=self.expiry,
+            dead_lettering=self.dead_lettering,
         )
         self.positioning = Positioning(
             self, absences=self.absences, consumed_log=self.consumed_log, log=log
         )
         self._bound_monitor = BoundMonitor(self, clock)
-        self.dead_letter_recovery = DeadLetterRecovery(self, log, limits, clock)
         self.epoch_order = EpochOrder(
             self, gate=EpochGate(log, reader), writer=writer, until_reached=self._host.until_reached
         )
@@ -402,65 +387,9 @@ class Subscription:
         return self.progress.epoch
 
     @property
-    def backlog_messages(self) -> int:
-        """The number of unacknowledged messages. Those that are `hidden` count as acknowledged."""
-        cursor = self.cursor
-        behind = self._log.messages_between(cursor.floor, self._log.end_ordinal)
-        return max(0, behind - cursor.acknowledged_above_floor)
-
-    @property
-    def may_omit_messages(self) -> bool:
-        """Whether only reading the log would tell which of its messages consumers get."""
-        return self.filter.is_selective or self._log.is_compacted_at(self.cursor.floor)
-
-    @property
-    def is_backlog_upper_bound(self) -> bool:
-        """Whether consumers may get fewer messages than `backlog_messages`."""
-        return self.may_omit_messages and self.backlog_messages > self.view.messages_in_flight
-
-    @property
-    def claimed_backlog(self) -> int:
-        """The backlog, or 0 if the subscription still waits for its first consumer's filter."""
-        return self.backlog_messages if self.filter.is_chosen else 0
-
-    @property
-    def lag_totals(self) -> LagTotals:
-        view = self.view
-        acknowledged = self.acknowledging.acknowledged_messages + view.filtered_messages
-        return LagTotals(self._log.published_messages, acknowledged, view.failed_messages)
-
-    @property
     def cleared_messages(self) -> int:
         """The number of waiting delayed messages that this subscription will not get."""
         return 0 if self.cleared is None else self.cleared.record.waiting
-
-    @property
-    def max_deliveries(self) -> int:
-        """Number of deliveries before a message is dead-lettered, or 0 for no limit."""
-        return (self.overrides or self.dead_letter_rule or self.options).max_deliveries
-
-    @property
-    def dead_letter_rule(self) -> DeadLetterRule | None:
-        """What the topic's policies put in place of the consumers' dead-letter policy, if any."""
-        policy = self._host.policies.dead_letter_policies
-        if not policy or not self.durable or self.is_queue or self.reads_compacted:
-            return None
-        return dead_letter_rule(policy, self.topic_name, self.name)
-
-    @property
-    def dead_letter_roles(self) -> tuple[str, ...]:
-        """The roles that publish the dead letters. Without any, the broker does that itself."""
-        rule = self.dead_letter_rule
-        return () if rule is not None and rule.topic else self.options.roles
-
-    @property
-    def dead_letter_target(self) -> str:
-        """The full name of the dead-letter topic."""
-        if (rule := self.dead_letter_rule) is not None and rule.topic:
-            return rule.topic
-        if self.options.dead_letter_topic:
-            return TopicName.parse(self.options.dead_letter_topic).full
-        return default_dead_letter_topic(self.topic_name, group_of(self.name))
 
     @property
     def policies(self) -> TopicPolicies:
@@ -471,17 +400,6 @@ class Subscription:
     def is_queue(self) -> bool:
         """Whether a queue's rules apply to the subscription."""
         return self.current_overrides is not None
-
-    @property
-    def dead_letters(self) -> DeadLetters:
-        return (self.overrides or self._host).dead_letters
-
-    @property
-    def is_forwarding(self) -> bool:
-        """Whether messages are still being dead-lettered or redriven to another topic."""
-        return bool(
-            self.forward_plans or self.dead_letter_recovery.running or self.view.exhausted_messages
-        )
 
     @property
     def state_problem(self) -> str | None:
@@ -495,7 +413,7 @@ class Subscription:
         self.dispatcher.schedule()
 
     def offer_new_entries(self, new: NewEntries | None) -> None:
-        """Send them to the consumer that follows the log, or else run a pass now."""
+        """Send new entries to the consumer that follows the log, or else run a pass now."""
         if new is None or self._writer.is_stalled or not self._following.send(new):
             self.dispatcher.dispatch()
 
@@ -518,12 +436,6 @@ class Subscription:
                 self.disconnect(consumer, ConnectionFailed("the policy priority_dispatch changed"))
         self.backlog_expiry.changed()
         self.dispatcher.follow_policies()
-
-    def dead_letter_policies_changed(self) -> None:
-        """Apply the topic's new `dead_letter_policies`, which may no longer have a rule for it."""
-        self._host.dead_letter_topic_changed()
-        if not self.is_queue:
-            self.dispatcher.follow_max_deliveries()
 
     @property
     def overrides(self) -> QueueOverrides | None:
@@ -591,8 +503,8 @@ class Subscription:
         self.apply_collected()
         idle_ms = self._clock.wall_ms() - self.view.counts().last_delivered_ms
         if not self.consumers and idle_ms > WINDOW_S * 1000:
-            self.lag_meter.restart(self.lag_totals)
-        if not self.consumers and self.dead_letter_rule is not None:
+            self.backlog.restart_rates()
+        if not self.consumers and self.dead_lettering.rule is not None:
             self._host.dead_letter_topic_changed()  # it may be newer than the policy
         if request.may_stand_by:
             self.rollout.add(session, request)
@@ -701,7 +613,7 @@ class Subscription:
         if self.view.has_untracked:
             self.positioning.require_restart()
         # The messages may never have arrived, so one broken connection must not dead-letter them.
-        self.dispatcher.leave(session, lost=lost and self.max_deliveries > 0)
+        self.dispatcher.leave(session, lost=lost and self.dead_lettering.max_deliveries > 0)
         self.rollout.remove(session)
         if self.group_members.remove(session):
             self.positioning.require_restart()
@@ -742,7 +654,7 @@ class Subscription:
         self.absences.clear()
         self.expected.close()
         self.rollout.close()
-        self.dead_letter_recovery.close()
+        self.dead_lettering.recovery.close()
         self.dispatcher.close()
         self.epoch_order.stop_waiting()
         self.acknowledging.close()
@@ -916,7 +828,7 @@ class Subscription:
             case EpochPassed():
                 self.epoch_order.set_epoch(record.layout_epoch)
             case ForwardPlanned():
-                self.forward_plans[record.target] = record
+                self.dead_lettering.forward_plans[record.target] = record
             case FilterSet():
                 self.filter.restore(record)
             case OptionsSet() | PropertiesSet():
@@ -925,7 +837,7 @@ class Subscription:
                 self.expected.restore(record)
             case CursorReset():
                 self.progress.restore(record)
-                self.forward_plans.clear()
+                self.dead_lettering.forward_plans.clear()
                 self.epoch_order.set_epoch(0)
             case _:
                 self.progress.restore(record)
@@ -938,14 +850,14 @@ class Subscription:
         """Finish recovery after the last `restore`."""
         self.progress.loaded(self._log.end_ordinal)
         skip_hidden(self, self._log)
-        self.lag_meter.restart(self.lag_totals)
+        self.backlog.restart_rates()
         self.dispatcher.assume_sent_below(self._log.end_ordinal)
         if not replicated:
-            self.dead_letter_recovery.start()
+            self.dead_lettering.recovery.start()
             # Up to release 0.6, only acknowledgements show that a consumer has chosen no filter.
             # Those of a replicated subscription may come from a peer, whose filter is unknown.
             given = self._log.visible_between(self.start, self._log.end_ordinal, self.name)
-            if self.backlog_messages < given:
+            if self.backlog.messages < given:
                 self.filter.is_chosen = True
         self.group_members.loaded()
         self.expected.loaded()
@@ -961,7 +873,7 @@ class Subscription:
             *self.expected.snapshot(),
             *self.epoch_order.snapshot(),
             *(() if self.cleared is None else (self.cleared.record,)),
-            *self.forward_plans.values(),
+            *self.dead_lettering.forward_plans.values(),
         ]
 
     def write_cleared(self, record: DelayedCleared) -> None:
@@ -1006,11 +918,7 @@ class Subscription:
             return
         self.apply_collected()
         session.end_notified = False  # announce the end again after these redeliveries
-        # A queue would discard the message, and a compacted read has no dead letters.
-        is_rejected = is_rejected and not (self.is_queue or self.reads_compacted)
-        if is_rejected and not self.has_rejected:
-            self.has_rejected = True
-            self._host.dead_letter_topic_changed()
+        is_rejected = is_rejected and self.dead_lettering.accept_rejection()
         failure = Failure(
             counted, delay_ms / 1000, reason, is_final=is_final, is_rejected=is_rejected
         )
@@ -1049,7 +957,7 @@ class Subscription:
             self.write_cleared(DelayedCleared(self.name))
             self.cleared = None
         self.absences.expire_all()
-        self.forward_plans.clear()
+        self.dead_lettering.forward_plans.clear()
         self.consumed_log.begin_at(floor)
         self.epoch_order.set_epoch(0)
         records = self.progress.seek(floor, self._log.offsets.start)

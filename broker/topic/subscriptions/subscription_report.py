@@ -32,7 +32,7 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
         name=subscription.name,
         kind=subscription.kind,
         durable=subscription.durable,
-        backlog=subscription.backlog_messages,
+        backlog=subscription.backlog.messages,
         unacknowledged=counts.in_flight,
         waiting=counts.returned,
         delayed=counts.delayed,
@@ -43,20 +43,20 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
         filter=subscription.filter.expression,
         tags=subscription.filter.tags,
         hold_failed_keys=failures_block_keys(options.hold, subscription.kind),
-        max_deliveries=(subscription.dead_letter_rule or options).max_deliveries,
-        dead_letter_topic=subscription.dead_letter_target if subscription.name else "",
+        max_deliveries=(subscription.dead_lettering.rule or options).max_deliveries,
+        dead_letter_topic=subscription.dead_lettering.target if subscription.name else "",
         consumers=tuple(
             ConsumerSnapshot(
-                name=one.name,
-                consumer_id=one.consumer_id,
-                permits=one.permits,
-                unacknowledged_messages=one.unacknowledged,
-                delivered_messages=one.delivered_messages,
-                active=view.is_active(one),
-                protocol=one.protocol,
-                client=one.client,
+                name=consumer.name,
+                consumer_id=consumer.consumer_id,
+                permits=consumer.permits,
+                unacknowledged_messages=consumer.unacknowledged,
+                delivered_messages=consumer.delivered_messages,
+                active=view.is_active(consumer),
+                protocol=consumer.protocol,
+                client=consumer.client,
             )
-            for one in subscription.consumers
+            for consumer in subscription.consumers
         ),
         blocked=(*_blocked(subscription), *_waiting_reasons(subscription, counts, keys)),
         group=subscription.group,
@@ -66,7 +66,7 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
 
 def _blocked(subscription: Subscription) -> Iterator[Blocked]:
     view = subscription.view
-    if subscription.backlog_messages and not subscription.consumers:
+    if subscription.backlog.messages and not subscription.consumers:
         yield Blocked(Block.NO_CONSUMERS, "no consumer is connected")
     reason = subscription.dispatch_blocked()
     if reason is not None:
@@ -95,7 +95,7 @@ def _blocked(subscription: Subscription) -> Iterator[Blocked]:
         yield from view.capacity_reasons()
     if limit := view.throttled_by:
         names = abbreviate_names(
-            [one.name for one in subscription.consumers if view.is_active(one)]
+            [consumer.name for consumer in subscription.consumers if view.is_active(consumer)]
         )
         yield Blocked(Block.DISPATCH_RATE, f"delivery is limited to {limit}; slowed down: {names}")
 
@@ -118,7 +118,9 @@ def _waiting_reasons(
     if counts.delayed:
         yield Blocked(Block.DELAYED, _waiting_for_delay(counts.delayed))
     if counts.exhausted:
-        text = f"{counts.exhausted} messages are on their way to {subscription.dead_letter_target}"
+        text = (
+            f"{counts.exhausted} messages are on their way to {subscription.dead_lettering.target}"
+        )
         yield Blocked(Block.DEAD_LETTERING, text)
 
 

@@ -154,7 +154,7 @@ async def test_the_role_is_stored(node: BrokerNode, root: Client) -> None:
     await (await root.subscribe(ORDERS, "s", **FAILING)).close()
     await root.admin.topics.unload(ORDERS)
     subscription = (await node.broker.existing_topic(ORDERS)).subscription_named("s")
-    assert (subscription.dead_letter_target, subscription.options.roles) == (THEIRS, ("root",))
+    assert (subscription.dead_lettering.target, subscription.options.roles) == (THEIRS, ("root",))
 
 
 async def test_a_tenant_cannot_lift_its_own_rate_limit(root: Client, boss: Client) -> None:

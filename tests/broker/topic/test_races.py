@@ -194,7 +194,7 @@ async def test_a_cursor_at_messages_being_deleted_passes_them(how: str) -> None:
         await eventually(lambda: consumer.payloads[-1:] == [b"x"])
         await consumer.acknowledge(position_of(consumer.deliveries[-1]))
         subscription = topic.state.subscriptions[consumer.session.subscription_name]
-        assert subscription.backlog_messages == 0
+        assert subscription.backlog.messages == 0
         assert subscription.durable_floor == topic.log.end_ordinal == 7
 
 
@@ -451,4 +451,4 @@ async def test_a_seek_of_a_deleted_subscription_does_not_move_the_next_of_its_na
             await seeking
         await made.kill(node)
         topic = await (await made.broker("b2")).topic()
-        assert topic.state.subscriptions["s"].backlog_messages == 0
+        assert topic.state.subscriptions["s"].backlog.messages == 0

@@ -221,7 +221,7 @@ async def test_a_prefetched_request_is_not_begun_after_its_timeout(passed_s, ske
         subscription = (
             await here.broker.node.topic("persistent://public/default/t")
         ).subscription_named("s")
-        await eventually(lambda: not subscription.backlog_messages)
+        await eventually(lambda: not subscription.backlog.messages)
         await here.client.request("t", b"fresh", 30)
 
     assert seen == handled

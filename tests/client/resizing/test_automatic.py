@@ -489,7 +489,7 @@ async def test_an_abort_behind_a_backlog_does_not_prevent_it(cluster, monkeypatc
     await traffic.producer.send(b"", transaction=transaction)
     await transaction.abort()
     owner = next(filter(None, (x.broker.registry.get(partition(0)) for x in cluster.nodes)))
-    await eventually(lambda: owner.subscription_named("s").backlog_messages, 1)
+    await eventually(lambda: owner.subscription_named("s").backlog.messages, 1)
     monkeypatch.setattr(resize_obstacles, "STUCK_MS", -1)
 
     await make(cluster, Size(1, 0), 2)

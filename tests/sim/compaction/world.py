@@ -115,7 +115,7 @@ class CompactionWorld(ClusterWorld):
         broker = self.owner_process().broker
         topic = broker and broker.registry.get(TOPIC)
         subscription = topic and topic.subscription_named("s")
-        return bool(subscription) and not subscription.backlog_messages
+        return bool(subscription) and not subscription.backlog.messages
 
     def _have_all_values(self) -> bool:
         reference = self.reference

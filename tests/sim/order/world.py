@@ -66,7 +66,7 @@ class OrderWorld(ClusterWorld):
         broker = self.owner_process().broker
         topic = broker and broker.registry.get(self.topic)
         subscription = topic and topic.subscription_named(SUBSCRIPTION)
-        return bool(subscription) and not subscription.backlog_messages
+        return bool(subscription) and not subscription.backlog.messages
 
     async def drain(self) -> None:
         await self.within("the subscription has no backlog", LIVENESS_LIMIT_S, self._is_consumed)

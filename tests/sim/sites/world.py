@@ -127,7 +127,7 @@ class Site(ClusterWorld):
             shared
             and shared.consumers
             and shared.view.delivered_everything
-            and not topic.state.subscriptions[WITNESS].backlog_messages
+            and not topic.state.subscriptions[WITNESS].backlog.messages
             and all(
                 one.connected and not one.backlog_messages and not one.pending_acknowledgements
                 for one in topic.replication.peers()

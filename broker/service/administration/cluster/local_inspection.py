@@ -234,9 +234,9 @@ def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
     behind = [
         subscription
         for subscription in topic.state.subscriptions.values()
-        if subscription.backlog_messages and not is_delaying(topic, subscription)
+        if subscription.backlog.messages and not is_delaying(topic, subscription)
     ]
-    backlog = sum(subscription.backlog_messages for subscription in behind)
+    backlog = sum(subscription.backlog.messages for subscription in behind)
     peers = topic.replication.peers() if topic.policies.replication_clusters else ()
     if _is_blocked(topic) or any(peer.waiting for peer in peers):
         return _BLOCKED, backlog

@@ -179,7 +179,7 @@ class LocalOperations:
                 return 0
         selected = _select_or_empty(topic, operation.subscription)
         if operation.kind in UNSUBSCRIBING:
-            backlog = sum(subscription.backlog_messages for subscription in selected.subscriptions)
+            backlog = sum(subscription.backlog.messages for subscription in selected.subscriptions)
             for one in selected.subscriptions:
                 one.delete_record = None  # the operation has deleted it
             await delete_selected(selected)

@@ -153,7 +153,7 @@ def _may_have_problem(queue: OwnedQueue) -> bool:
     """Rule out most queues, which are empty and have no rule that discards messages."""
     declared = queue.queue
     has_rule = declared.rules.limits_length or declared.rules.dead_letter_exchange is not None
-    has_work = queue.subscription.backlog_messages or queue.dead_letters.problem
+    has_work = queue.subscription.backlog.messages or queue.dead_letters.problem
     return bool(has_rule or has_work) and not declared.holds_delayed
 
 

@@ -77,7 +77,9 @@ class PartitionScan:
         delayed = self._topic.schedule.count if self._query.delayed else 0
         return PartitionMatches(
             total_messages=self._topic.log.messages_between(first, end) + delayed,
-            dead_letter_topics=tuple(sorted({one.dead_letter_target for one in subscriptions})),
+            dead_letter_topics=tuple(
+                sorted({subscription.dead_lettering.target for subscription in subscriptions})
+            ),
         )
 
     async def run(self, position: SearchPosition, max_messages: int) -> PartitionMatches:

@@ -22,14 +22,14 @@ async def preview_seek(topic: Topic, subscription: Subscription, where: Where) -
     end = topic.log.end_ordinal
     floor = min(floor, end)
     skipped = subscription.cursor.unacknowledged_below(floor)
-    kept = subscription.backlog_messages - skipped
+    kept = subscription.backlog.messages - skipped
     repeated = max(topic.log.visible_between(floor, end, subscription.name) - kept, 0)
-    may_omit = subscription.may_omit_messages or topic.log.is_compacted_at(floor)
+    may_omit = subscription.backlog.may_omit_messages or topic.log.is_compacted_at(floor)
     return DiscardPreview(skipped, repeated, may_omit and skipped + repeated > 0)
 
 
 def preview_of(subscription: Subscription, skipped: int) -> DiscardPreview:
-    return DiscardPreview(skipped, 0, skipped > 0 and subscription.is_backlog_upper_bound)
+    return DiscardPreview(skipped, 0, skipped > 0 and subscription.backlog.is_upper_bound)
 
 
 def preview_skip(topic: Topic, subscription: Subscription, messages: int) -> DiscardPreview:

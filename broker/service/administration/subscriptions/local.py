@@ -253,7 +253,7 @@ class LocalSubscriptions:
         self, topic: str, subscription: str, *, member: str = "", start: MessageId | None = None
     ) -> BacklogAnalysis:
         owner, selected = await self._select(topic, subscription, member)
-        slowest = max(selected, key=lambda found: found.backlog_messages)
+        slowest = max(selected, key=lambda subscription: subscription.backlog.messages)
         position = None if start is None else position_of(start, TopicName.parse(topic))
         return await analyze_backlog(owner, slowest, position)
 

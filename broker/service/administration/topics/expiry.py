@@ -263,7 +263,7 @@ class ExpiryScanner:
                 continue
             used_ms = topic.inactivity.last_use_of(subscription)
             if self._is_due(key, used_ms, rules._replace(policies=topic.policies)):
-                backlog = subscription.backlog_messages
+                backlog = subscription.backlog.messages
                 await topic.delete_subscription(key)
                 _log_expired(TopicName.parse(topic.name), key, backlog, rules.policies)
 

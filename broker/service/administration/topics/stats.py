@@ -299,7 +299,7 @@ def stats_of(
 def _stats(subscription: Subscription, topic: Topic, now_s: float) -> SubscriptionStats:
     now, name = snapshot_of(subscription), subscription.name
     counts, oldest_ms = subscription.view.counts(), topic.backlogs.oldest_ms(subscription)
-    dropped = topic.quota.evicted.get(name, 0) + subscription.exhausted_messages
+    dropped = topic.quota.evicted.get(name, 0) + subscription.dead_lettering.exhausted_messages
     if topic.memory is not None:
         dropped += topic.memory.dropped_of.get(name, 0)
     return SubscriptionStats(
@@ -328,7 +328,7 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
         ),
         blocked=tuple(Blocked(one.reason.name.lower(), one.text) for one in now.blocked),
         expired_messages=subscription.expiry.expired_messages,
-        dead_lettered_messages=subscription.dead_lettered_messages,
+        dead_lettered_messages=subscription.dead_lettering.dead_lettered_messages,
         dropped_messages=dropped,
         delayed_messages=now.delayed,
         dead_lettering_messages=now.dead_lettering,
@@ -340,9 +340,9 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
         dead_letter_topic=now.dead_letter_topic,
         replicated=name in topic.replication.subscriptions,
         oldest_backlog_ms=oldest_ms,
-        lag=subscription.lag_meter.read(
-            subscription.lag_totals,
-            Lag(now.backlog, oldest_ms, is_upper_bound=subscription.is_backlog_upper_bound),
+        lag=subscription.backlog.lag_meter.read(
+            subscription.backlog.lag_totals,
+            Lag(now.backlog, oldest_ms, is_upper_bound=subscription.backlog.is_upper_bound),
         ),
         scheduled_messages=topic.scheduled_for(subscription),
         backlog_bytes=topic.log.index.bytes_from(subscription.cursor.floor) if now.backlog else 0,

@@ -154,7 +154,7 @@ def _trace_in(subscription: Subscription, state: str) -> SubscriptionTrace:
         group_of(subscription.name),
         state,
         subscription.member,
-        dead_letter_topic=subscription.dead_letter_target,
+        dead_letter_topic=subscription.dead_lettering.target,
         kind=QUEUE if subscription.is_queue else "",
     )
 

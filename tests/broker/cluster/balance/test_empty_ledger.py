@@ -41,7 +41,7 @@ async def test_a_cursor_passes_deleted_messages() -> None:
 
         await topic.retention.apply()
 
-        assert [one.backlog_messages for one in topic.durable_subscriptions()] == [0]
+        assert [one.backlog.messages for one in topic.durable_subscriptions()] == [0]
 
 
 async def test_a_roll_drops_it() -> None:

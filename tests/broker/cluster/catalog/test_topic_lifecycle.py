@@ -185,7 +185,7 @@ async def test_truncating_deletes_every_message_and_moves_every_subscription() -
         assert await node.broker.lifecycle.truncate(TOPIC) == 5
 
         assert topic.log.managed.record.ledgers == ()
-        assert topic.state.subscriptions["slow"].backlog_messages == 0
+        assert topic.state.subscriptions["slow"].backlog.messages == 0
         assert await ledgers_left(made, ledgers) == []
         await publisher.publish(b"new")
         slow.session.add_permits(10)

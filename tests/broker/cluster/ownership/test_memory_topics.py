@@ -109,7 +109,7 @@ async def test_the_oldest_are_dropped_and_counted() -> None:
             await fast.acknowledge(position_of(fast.deliveries[-1]))
 
         keeper = keeper_of(topic)
-        left = topic.state.subscriptions["slow"].backlog_messages
+        left = topic.state.subscriptions["slow"].backlog.messages
         assert topic.log.managed.size_bytes <= 4_000 + 1_000
         assert 10 < left < 50 and keeper.dropped_messages == 85 - left
         assert keeper.dropped_of == {"slow": 85 - left}, "who has everything loses nothing"

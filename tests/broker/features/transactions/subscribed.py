@@ -12,7 +12,7 @@ async def received(node, **options):
 
 
 async def backlog(node) -> int:
-    return (await node.topic()).subscription_named("s").backlog_messages
+    return (await node.topic()).subscription_named("s").backlog.messages
 
 
 async def in_entries(node, *payloads: bytes):

@@ -44,7 +44,7 @@ async def test_consumers_get_only_committed_messages_in_the_order_of_the_log(
 
     assert await here.receive(4) == [b"before", b"a", b"b", b"plain"]
     assert not await here.acknowledge(*positions_of(here.deliveries))
-    assert (await node.topic()).subscription_named("s").backlog_messages == 0
+    assert (await node.topic()).subscription_named("s").backlog.messages == 0
 
 
 @RELOADS

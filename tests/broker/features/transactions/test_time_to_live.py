@@ -66,7 +66,7 @@ async def test_a_pending_message_does_not_expire_until_the_abort(made):
     await Subscriber.open(node)
 
     subscription = (await node.topic()).subscription_named("s")
-    await eventually(lambda: not subscription.backlog_messages)
+    await eventually(lambda: not subscription.backlog.messages)
 
 
 def test_many_releases_are_merged_to_slightly_later_ones():

@@ -95,7 +95,7 @@ async def test_acknowledgements_share_the_sync_of_the_outcome(node, home, monkey
         assert await writes.syncs_of(end) == (None, 3 if is_writing else 1)
 
     await reload(node, "crash")
-    assert (await node.topic()).subscription_named("s").backlog_messages == 2 - is_writing
+    assert (await node.topic()).subscription_named("s").backlog.messages == 2 - is_writing
 
 
 @pytest.mark.parametrize("slow", ["coordinator", "participant"])

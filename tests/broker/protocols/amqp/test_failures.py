@@ -184,7 +184,7 @@ async def test_a_dead_letter_that_its_headers_make_too_large_waits_alone(cluster
 
     async def only_it_is_left():
         queue = topic.features.get(Queues).own
-        return queue.dead_letters.problem and queue.subscription.backlog_messages == 1
+        return queue.dead_letters.problem and queue.subscription.backlog.messages == 1
 
     await eventually(only_it_is_left)
     assert "too large" in topic.features.get(Queues).own.dead_letters.problem

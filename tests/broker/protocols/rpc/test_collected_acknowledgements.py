@@ -38,14 +38,14 @@ async def test_they_go_together_and_at_once_when_one_is_awaited() -> None:
         subscription = topic.state.subscriptions["s"]
 
         one.acknowledge(await one.receive(5000))
-        await eventually(lambda: subscription.backlog_messages == MESSAGES - 1)
+        await eventually(lambda: subscription.backlog.messages == MESSAGES - 1)
         for _ in range(MESSAGES - 2):
             one.acknowledge(await one.receive(5000))
         last = one.acknowledge(await one.receive(5000))
-        assert subscription.backlog_messages == MESSAGES - 1
+        assert subscription.backlog.messages == MESSAGES - 1
         async with asyncio.timeout(10):
             await last
-        assert subscription.backlog_messages == 0
+        assert subscription.backlog.messages == 0
 
 
 async def test_any_other_request_to_the_broker_takes_them_along() -> None:
@@ -59,11 +59,11 @@ async def test_any_other_request_to_the_broker_takes_them_along() -> None:
 
         assert (await one.receive(5000)).message_id == third.message_id
         topic = await broker.node.topic("persistent://public/default/orders")
-        assert topic.state.subscriptions["s"].backlog_messages == 1
+        assert topic.state.subscriptions["s"].backlog.messages == 1
         one.acknowledge(third)
         async with asyncio.timeout(10):
             await one.close()
-        assert topic.state.subscriptions["s"].backlog_messages == 0
+        assert topic.state.subscriptions["s"].backlog.messages == 0
 
 
 @pytest.mark.parametrize(
@@ -131,4 +131,4 @@ async def test_with_a_grouping_time_of_zero_none_is_held() -> None:
         one.acknowledge(await one.receive(5000))
 
         assert isinstance(one, TopicConsumer) and not one._grouper.holds
-        await eventually(lambda: topic.state.subscriptions["s"].backlog_messages == 0)
+        await eventually(lambda: topic.state.subscriptions["s"].backlog.messages == 0)

@@ -265,7 +265,7 @@ async def test_handlers_go_on_after_a_restart_without_loss() -> None:
         for key in KEYS:
             assert [name for name in handled if name[0] == key] == names(key, 30)
         topic = await broker.node.topic(TOPIC)
-        assert topic.state.subscriptions["s"].backlog_messages == 0
+        assert topic.state.subscriptions["s"].backlog.messages == 0
 
 
 async def test_requests_get_replies_over_a_topic_in_memory() -> None:

@@ -69,7 +69,7 @@ async def test_a_consumer_that_comes_back_keeps_its_unacknowledged_messages(
         assert again.payloads == [b"b", b"c"]  # and not what is in hand
         assert again.session.unacknowledged == 3
         await again.acknowledge(*positions_of(first.deliveries))
-        assert (await subscription_of(node)).backlog_messages == 0
+        assert (await subscription_of(node)).backlog.messages == 0
 
 
 async def test_others_get_its_messages_after_a_set_time_and_as_suspects() -> None:
@@ -255,7 +255,7 @@ async def test_the_sdk_goes_on_with_its_job_after_a_cut() -> None:
 
         await worker.acknowledge(job)
 
-        assert (await subscription_of(broker.node)).backlog_messages == 0
+        assert (await subscription_of(broker.node)).backlog.messages == 0
 
 
 @pytest.mark.parametrize("counted", [True, False])

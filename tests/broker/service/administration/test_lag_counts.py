@@ -261,7 +261,7 @@ async def test_aborted_messages_are_in_no_count_of_a_subscription(shop: Shop) ->
         await producer.send(b"third")
     await until_shown(shop, Shown(3), "subscription", "s")
     [topic] = filter(None, (node.broker.registry.get(first) for node in shop.nodes))
-    assert topic.state.subscriptions["s"].lag_totals[:2] == (10 + 3, 0)
+    assert topic.state.subscriptions["s"].backlog.lag_totals[:2] == (10 + 3, 0)
 
     assert await subscriptions.skip(first, "s", 2) == 2
     await until_shown(shop, Shown(1), "subscription", "s")

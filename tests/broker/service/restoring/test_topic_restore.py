@@ -439,7 +439,7 @@ async def test_a_restore_over_rest_names_what_expires_or_suspends_that(site):
             assert (await response.json())["state"] == "complete"
         (subscription,) = (await site.loaded(name)).subscriptions()
         await subscription.backlog_expiry.run_now()
-        assert subscription.backlog_messages == left
+        assert subscription.backlog.messages == left
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ async def test_a_consumer_gets_all_values_although_their_time_has_passed(cluster
 
     async def has_expired_for_others():
         await cluster.maintain()
-        return not owned(cluster).subscription_named("plain").backlog_messages
+        return not owned(cluster).subscription_named("plain").backlog.messages
 
     await eventually(has_expired_for_others)
     subscriber.session.add_permits(10)

@@ -225,6 +225,6 @@ async def test_nothing_is_lost_early_overtaken_or_doubled(
         await settle()
 
         subscription = (await scene.node.topic()).state.subscriptions["s"]
-        assert subscription.backlog_messages == 0
+        assert subscription.backlog.messages == 0
         assert len(subscription.counts) == subscription.view.counts().waiting_entries == 0
         assert subscription.view.counts().in_flight_entries == 0

@@ -68,7 +68,7 @@ async def test_cumulative_acknowledgements_are_allowed_and_count_exactly() -> No
         assert await one.acknowledge(cumulative=last) is None
 
         assert one.session.unacknowledged == 3
-        assert (await node.topic()).state.subscriptions["s"].backlog_messages == 3
+        assert (await node.topic()).state.subscriptions["s"].backlog.messages == 3
 
 
 async def test_a_join_that_moves_a_partition_waits_for_what_is_out() -> None:

@@ -83,7 +83,7 @@ def sealed(batch: bytes) -> bytes:
 
 
 async def backlog(node: Node, name: str = "s") -> int:
-    return (await node.topic()).state.subscriptions[name].backlog_messages
+    return (await node.topic()).state.subscriptions[name].backlog.messages
 
 
 @pytest.mark.parametrize("codec", Codec)
@@ -153,7 +153,7 @@ async def test_unmatched_messages_survive_the_owner_as_acknowledged_without_any_
         await Subscriber.open(node, filter=wanted("A"))
         await publish(await Publisher.open(node), [b"0", b"1", b"2"], ["B", "A", "B"])
         subscription = (await node.topic()).state.subscriptions["s"]
-        await eventually(lambda: subscription.backlog_messages == 1)
+        await eventually(lambda: subscription.backlog.messages == 1)
         await subscription.flushed()
         await made.kill(node)
 

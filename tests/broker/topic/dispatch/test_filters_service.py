@@ -78,11 +78,11 @@ async def test_filtered_messages_keep_ids_and_everything_else(
         await nothing_more(consumer)
         assert crossed and not any(secret in one.entry for one in crossed)
         subscription = (await broker.node.topic()).state.subscriptions["s"]
-        assert subscription.backlog_messages == len(expected)
+        assert subscription.backlog.messages == len(expected)
         for one in got[:-1]:
             consumer.acknowledge(one)
         await consumer.acknowledge(got[-1].message_id)
-        assert subscription.backlog_messages == 0
+        assert subscription.backlog.messages == 0
         await subscription.flushed()
         assert subscription.durable_floor == 400
 

@@ -92,7 +92,7 @@ class Scene:
         self.notes += [
             replace(stats, blocked=[one.reason for one in stats.blocked]),
             (counts.in_flight_entries, subscription.view.masks_in_flight()),
-            (subscription.view.sent_end, subscription.lag_totals),
+            (subscription.view.sent_end, subscription.backlog.lag_totals),
             (subscription.traffic.messages, self.topic.meters.outgoing.messages),
             sum(self.topic.meters.end_to_end_seconds.counts),
         ]
@@ -182,12 +182,12 @@ async def full_connection(scene: Scene) -> None:
 
 
 async def consumer_limit(scene: Scene) -> None:
-    scene.follow(max_unacked_messages_per_consumer=scene.subscription.backlog_messages + 9)
+    scene.follow(max_unacked_messages_per_consumer=scene.subscription.backlog.messages + 9)
     await scene.traffic()
 
 
 async def subscription_limit(scene: Scene) -> None:
-    scene.follow(max_unacked_messages_per_subscription=scene.subscription.backlog_messages + 4)
+    scene.follow(max_unacked_messages_per_subscription=scene.subscription.backlog.messages + 4)
 
 
 async def rate_limit(scene: Scene) -> None:

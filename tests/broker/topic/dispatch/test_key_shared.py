@@ -373,7 +373,7 @@ async def drain(node: Node, watcher: Watcher, published: dict[str, list[int]]) -
                     watcher.settled.add(number)
                     watcher.failed[key].discard(number)
                 member.session.acknowledge([at[number] for _, number in mine], None, lambda _: None)
-        return subscription.backlog_messages == 0
+        return subscription.backlog.messages == 0
 
     await eventually(all_of_it)
     first = min((numbers[0] for numbers in published.values()), default=0)

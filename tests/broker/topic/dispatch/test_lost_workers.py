@@ -75,7 +75,7 @@ WORK: list[Work] = [one_by_one, without_waiting, many_at_once, several_workers]
 def all_settled(broker: Served) -> bool:
     """Return whether every job is acknowledged or stored as a dead letter."""
     return not any(
-        topic.state.subscriptions["s"].backlog_messages
+        topic.state.subscriptions["s"].backlog.messages
         for topic in broker.node.broker.registry.all()
         if not topic.name.endswith("-dead")
     )
@@ -230,5 +230,5 @@ async def test_a_lost_connection_of_a_0_1_client_makes_no_dead_letter_the_first_
         assert consumer.deliveries[0].redelivery_count == 0
         consumer.session.connection_lost()
         subscription = (await node.topic()).state.subscriptions["s"]
-        await eventually(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog.messages == 0)
         assert await dead_payloads(node) == [b"job"]

@@ -99,7 +99,7 @@ async def test_a_delay_is_cut_short_by_an_acknowledgement() -> None:
 
         await later(node, 61)
         assert len(one.payloads) == 1
-        assert (await subscription_of(node)).backlog_messages == 0
+        assert (await subscription_of(node)).backlog.messages == 0
 
 
 async def test_delays_outlive_their_consumer() -> None:
@@ -280,7 +280,7 @@ async def test_a_message_is_given_up_after_so_many_deliveries(
         await undertaker.bury()
         await eventually(lambda: b"a2" in one.payloads)
         assert snapshot_of(subscription).dead_lettering == 0
-        assert subscription.backlog_messages == 2
+        assert subscription.backlog.messages == 2
 
 
 async def test_leaving_counts_as_a_failed_delivery(monkeypatch: pytest.MonkeyPatch) -> None:

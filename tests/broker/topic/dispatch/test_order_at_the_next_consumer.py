@@ -115,4 +115,4 @@ async def test_where_keys_hold_no_acknowledgement_means_all_before_a_message(
 
         assert isinstance(refused, InvalidArgument)
         assert "hold" in str(refused)
-        assert (await subscription_of(node)).backlog_messages == 3
+        assert (await subscription_of(node)).backlog.messages == 3

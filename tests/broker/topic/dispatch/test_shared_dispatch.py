@@ -50,7 +50,7 @@ async def test_large_batches_are_cut_rather_than_sent_to_everybody() -> None:
             assert sum(len(delivery.entry) for delivery in one.deliveries) < 20_000
             assert one.deliveries[0].picked
         await consumers[0].acknowledge(*positions_of(consumers[0].deliveries))
-        assert (await node.topic()).state.subscriptions["s"].backlog_messages == 8
+        assert (await node.topic()).state.subscriptions["s"].backlog.messages == 8
 
 
 async def test_what_a_leaving_consumer_had_comes_before_newer_messages() -> None:
@@ -113,7 +113,7 @@ async def test_every_message_reaches_exactly_one_of_twenty_over_joins_and_leaves
 
         subscription = (await node.topic()).state.subscriptions["s"]
         assert len(done) == 420
-        assert subscription.backlog_messages == 0
+        assert subscription.backlog.messages == 0
         assert subscription.view.messages_in_flight == 0
         assert subscription.kind is SubscriptionKind.SHARED
 

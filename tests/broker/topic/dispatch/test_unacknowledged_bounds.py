@@ -82,7 +82,7 @@ async def test_a_subscription_holds_no_more_than_it_may() -> None:
         await two.acknowledge(*positions_of(two.deliveries))
         await settle()
         assert subscription.view.messages_in_flight == 5
-        assert subscription.backlog_messages == 16
+        assert subscription.backlog.messages == 16
 
 
 async def test_messages_that_wait_for_their_time_count_as_well() -> None:

@@ -77,7 +77,7 @@ async def test_a_dead_letter_has_all_of_its_message_and_says_where_from_and_why(
             1,
         )
         assert abs(letter.failed_at_ms - node.clock.wall_ms()) < 60_000
-        assert source.subscription.backlog_messages == 2
+        assert source.subscription.backlog.messages == 2
         assert source.subscription.cursor.mask(0, 3) == 0b010
         assert node.broker.parts.forwarding.counters.forwarded_messages == 1
 
@@ -136,7 +136,7 @@ async def test_what_cannot_go_out_waits_unacknowledged_says_why_and_goes_in_orde
         await eventually(lambda: made.forwarder.openings >= 3)
 
         assert source.done == []
-        assert source.subscription.backlog_messages == 5
+        assert source.subscription.backlog.messages == 5
         assert source.topic.forward_queues.waiting_messages == 5
         assert "takes no more" in source.topic.forward_queues.problems["s"]
         assert node.broker.parts.forwarding.counters.forward_failures >= 2
@@ -146,7 +146,7 @@ async def test_what_cannot_go_out_waits_unacknowledged_says_why_and_goes_in_orde
 
         assert await dead_payloads(node) == [b"0", b"1", b"2", b"3", b"4"]
         assert (
-            source.subscription.backlog_messages
+            source.subscription.backlog.messages
             == source.topic.forward_queues.waiting_messages
             == 0
         )
@@ -192,7 +192,7 @@ async def test_one_that_is_too_large_holds_back_its_key_only_until_the_limit_is_
         dead.follow(TopicPolicies(max_message_size_bytes=2_000), dead.log.managed.policy)
 
         await source.give(stored.ledger_id, stored.entry_id, 0b11111)
-        await eventually(lambda: source.subscription.backlog_messages == 3)
+        await eventually(lambda: source.subscription.backlog.messages == 3)
 
         assert await dead_payloads(node) == [b"other", b"no key"]
         await eventually(
@@ -244,7 +244,7 @@ async def test_what_others_acknowledged_meanwhile_is_not_sent() -> None:
         source.subscription.acknowledge(
             [MessagePosition(stored.ledger_id, stored.entry_id, 0)], None, lambda _error: None
         )
-        await eventually(lambda: source.subscription.backlog_messages == 1)
+        await eventually(lambda: source.subscription.backlog.messages == 1)
         made.forwarder.failure = None
         await source.wait_done()
 
@@ -267,9 +267,9 @@ async def killed_on_the_way(made: World, *, stored: bool) -> Node:
     if stored:
         await eventually(lambda: bool(made.forwarder.batches))
     else:
-        await eventually(lambda: DEAD in source.subscription.forward_plans)
+        await eventually(lambda: DEAD in source.subscription.dead_lettering.forward_plans)
         await settle()
-    assert source.subscription.backlog_messages == 2
+    assert source.subscription.backlog.messages == 2
     await made.kill(node)
     await eventually(lambda: len(dead_owner.broker.directory.all()) == 1)
     made.forwarder.lose_responses = False
@@ -283,7 +283,7 @@ async def test_an_owner_killed_after_the_dead_letter_was_stored_repeats_nothing(
 
         topic = await second.topic()
         subscription = topic.state.subscriptions["s"]
-        await eventually(lambda: not subscription.forward_plans)
+        await eventually(lambda: not subscription.dead_lettering.forward_plans)
 
         assert subscription.cursor.mask(0, 2) == 0b01
         consumer = await Subscriber.open(second)
@@ -297,9 +297,9 @@ async def test_an_owner_killed_before_the_dead_letter_was_stored_loses_nothing()
 
         topic = await second.topic()
         subscription = topic.state.subscriptions["s"]
-        await eventually(lambda: not subscription.forward_plans)
+        await eventually(lambda: not subscription.dead_lettering.forward_plans)
 
-        assert subscription.backlog_messages == 2
+        assert subscription.backlog.messages == 2
         assert await dead_payloads(second) == []
         source = DeadLetterSource(second, topic)
         entry = (await topic.log.read(await topic.log.before_ordinal(0), 1, 1))[0]
@@ -380,7 +380,7 @@ async def test_a_seek_takes_back_what_was_given_up() -> None:
         await eventually(lambda: source.topic.forward_queues.waiting_messages == 0)
 
         assert await dead_payloads(node) == []
-        assert source.subscription.backlog_messages == 1
+        assert source.subscription.backlog.messages == 1
 
 
 async def test_a_plan_is_kept_by_snapshots_and_forgotten_by_a_seek() -> None:
@@ -392,11 +392,11 @@ async def test_a_plan_is_kept_by_snapshots_and_forgotten_by_a_seek() -> None:
         source = DeadLetterSource(node, await node.topic())
         made.forwarder.gate.clear()
         await source.give(stored.ledger_id, stored.entry_id)
-        await eventually(lambda: DEAD in source.subscription.forward_plans)
+        await eventually(lambda: DEAD in source.subscription.dead_lettering.forward_plans)
 
         records = source.topic.state.snapshot()
         assert [one for one in records if isinstance(one, ForwardPlanned)] == [
-            source.subscription.forward_plans[DEAD]
+            source.subscription.dead_lettering.forward_plans[DEAD]
         ]
 
         await consumer.session.seek(initial_position=EARLIEST)

@@ -129,4 +129,4 @@ async def test_dead_letters_go_to_another_broker_by_the_sdk() -> None:
         await source.wait_done()
 
         assert await dead_payloads(there.node) == [b"bad"]
-        assert source.subscription.backlog_messages == 1
+        assert source.subscription.backlog.messages == 1

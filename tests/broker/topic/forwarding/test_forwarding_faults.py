@@ -102,10 +102,10 @@ async def test_a_dead_letter_stays_unacknowledged_until_it_is_stored(monkeypatch
 
         source = await give_all_up(node)
         await eventually(is_publishing.is_set)
-        assert source.subscription.backlog_messages == 4
+        assert source.subscription.backlog.messages == 4
 
         may_publish.set()
-        await eventually(lambda: source.subscription.backlog_messages, 0)
+        await eventually(lambda: source.subscription.backlog.messages, 0)
         assert await dead_payloads(node) == MESSAGES[:4]
 
 
@@ -125,7 +125,7 @@ async def test_every_dead_letter_arrives_once_and_in_order(seed: int) -> None:
             node = await next_owner(made, number)
 
         source = await give_all_up(node)
-        await eventually(lambda: not source.subscription.backlog_messages)
+        await eventually(lambda: not source.subscription.backlog.messages)
 
         assert await dead_payloads(node) == MESSAGES
 

@@ -30,8 +30,8 @@ def logs(here, name):
 
 
 def backlog(here, name, subscription):
-    found = [one.subscription_named(subscription) for one in logs(here, name)]
-    return sum(one.backlog_messages for one in found if one is not None)
+    subscriptions = [topic.subscription_named(subscription) for topic in logs(here, name)]
+    return sum(each.backlog.messages for each in subscriptions if each is not None)
 
 
 async def fail_four(here, target=None):

@@ -41,7 +41,7 @@ async def test_the_next_owner_writes_them_though_nobody_is_attached() -> None:
         made.forwarder.failure = None
 
         subscription = await subscription_of(second)
-        await eventually(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog.messages == 0)
 
         assert await dead_payloads(second) == [b"bad", b"worse"]
 
@@ -137,10 +137,10 @@ async def test_they_do_not_expire_while_they_wait(how: str) -> None:
         for _ in range(2):
             await subscription.backlog_expiry.run()
         await settle()
-        assert subscription.backlog_messages == 2
+        assert subscription.backlog.messages == 2
 
         made.forwarder.failure = None
-        await eventually(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog.messages == 0)
 
         assert await dead_payloads(node) == [b"bad", b"worse"]
         assert subscription.expiry.expired_messages == 0
@@ -158,7 +158,7 @@ async def test_others_expire_around_them() -> None:
             await subscription.backlog_expiry.run()
 
         assert subscription.expiry.expired_messages == 1
-        assert subscription.backlog_messages == 2
+        assert subscription.backlog.messages == 2
         assert await expire_messages(subscription, 0) == 2  # by hand they are
 
 

@@ -38,14 +38,14 @@ async def test_a_key_goes_to_one_partition_and_what_has_none_to_all() -> None:
         await partitioned(node, 4)
         await given_up(node)
         subscription = await subscription_of(node)
-        await eventually(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog.messages == 0)
 
         parts = await found(node, 4)
         assert sorted(name for part in parts for name in part) == NAMES
         for names in ([b"0", b"4"], [b"1", b"5"]):
             assert sum([name for name in part if name in names] == names for part in parts) == 1
         assert sum(bool(part) for part in parts) > 1
-        assert subscription.dead_lettered_messages == 8
+        assert subscription.dead_lettering.dead_lettered_messages == 8
 
 
 async def test_what_may_be_in_a_partition_goes_to_no_other_when_there_are_more() -> None:
@@ -56,12 +56,12 @@ async def test_what_may_be_in_a_partition_goes_to_no_other_when_there_are_more()
         await given_up(node)
         subscription = await subscription_of(node)
         await eventually(lambda: len(made.forwarder.batches) > 0)
-        assert subscription.forward_plans
+        assert subscription.dead_lettering.forward_plans
         second = await next_owner(made, node)
         await second.broker.catalog.grow_topic(TopicName.parse(DEAD), 7)
         made.forwarder.lose_responses = False
         subscription = await subscription_of(second)
-        await eventually(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog.messages == 0)
 
         assert sorted(name for part in await found(second, 7) for name in part) == NAMES
 
@@ -80,7 +80,7 @@ async def test_what_waits_for_a_partition_stays_there_and_goes_when_it_can() -> 
 
         made.forwarder.failing.clear()
         subscription = await subscription_of(node)
-        await eventually(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog.messages == 0)
 
         parts = await found(node, 2)
         assert sorted(name for part in parts for name in part) == NAMES
@@ -97,7 +97,7 @@ async def test_what_may_be_in_a_former_dead_letter_topic_goes_to_no_other() -> N
         one.session.close()
         subscription = await subscription_of(node)
         await subscription.flushed()
-        assert subscription.forward_plans
+        assert subscription.dead_lettering.forward_plans
         second = await next_owner(made, node)
         made.forwarder.lose_responses = False
         await second.stop_expecting_consumers()
@@ -109,7 +109,7 @@ async def test_what_may_be_in_a_former_dead_letter_topic_goes_to_no_other() -> N
         assert await dead_payloads(second, OTHER) == []
         made.forwarder.failing.clear()
         subscription = await subscription_of(second)
-        await eventually(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog.messages == 0)
 
         assert await dead_payloads(second) == NAMES
         assert await dead_payloads(second, OTHER) == two.payloads == []
@@ -121,7 +121,7 @@ async def test_what_waits_at_the_next_owner_follows_to_another_topic_too() -> No
         made.forwarder.gate.clear()
         await given_up(node)
         subscription = await subscription_of(node)
-        await eventually(lambda: bool(subscription.forward_plans))
+        await eventually(lambda: bool(subscription.dead_lettering.forward_plans))
         made.forwarder.failing[DEAD] = ConnectionFailed("cannot be asked now")
         second = await next_owner(made, node)
         made.forwarder.gate.set()
@@ -131,7 +131,7 @@ async def test_what_waits_at_the_next_owner_follows_to_another_topic_too() -> No
         subscription = await subscription_of(second)
         subscription.options.dead_letter_topic = OTHER
         made.forwarder.failing[DEAD] = TopicNotFound("it was deleted")
-        await eventually(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog.messages == 0)
 
         assert await dead_payloads(second, OTHER) == NAMES
 
@@ -142,14 +142,14 @@ async def test_what_a_terminated_topic_refused_follows_to_another() -> None:
         made.forwarder.gate.clear()
         await given_up(node)
         subscription = await subscription_of(node)
-        await eventually(lambda: bool(subscription.forward_plans))
+        await eventually(lambda: bool(subscription.dead_lettering.forward_plans))
         await (await node.topic(DEAD)).terminate()
         made.forwarder.gate.set()
         topic = await node.topic()
         await eventually(lambda: "terminated" in str(topic.forward_queues.problems))
 
         subscription.options.dead_letter_topic = OTHER
-        await eventually(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog.messages == 0)
 
         assert await dead_payloads(node, OTHER) == NAMES
 
@@ -172,6 +172,6 @@ async def test_a_topic_that_never_reports_again_keeps_nothing_back(restarted: bo
 
         subscription = await subscription_of(node)
         subscription.options.dead_letter_topic = OTHER
-        await eventually(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog.messages == 0)
 
         assert await dead_payloads(node, OTHER) == NAMES

@@ -65,7 +65,7 @@ async def publish(client: Client, messages: dict[bytes, str]) -> None:
 
 
 async def backlog(broker: Served) -> int:
-    return (await broker.node.topic()).state.subscriptions["s"].backlog_messages
+    return (await broker.node.topic()).state.subscriptions["s"].backlog.messages
 
 
 async def test_poison_backs_off_becomes_a_dead_letter_and_is_handled_when_redriven() -> None:
@@ -80,7 +80,7 @@ async def test_poison_backs_off_becomes_a_dead_letter_and_is_handled_when_redriv
         work = asyncio.ensure_future(handler.run())
         await eventually(lambda: len(handler.handled) == 48)
         topic = await broker.node.topic()
-        await eventually(lambda: not topic.state.subscriptions["s"].backlog_messages)
+        await eventually(lambda: not topic.state.subscriptions["s"].backlog.messages)
 
         assert handler.failures == Counter({content: 3 for content in poison})
         assert sorted(await dead_payloads(broker.node)) == poison
@@ -149,7 +149,7 @@ async def test_an_owner_killed_between_dead_letter_and_acknowledgement_repeats_n
         async with Client(other.url) as client:
             handler = await subscribed(client)
             topic = await other.node.topic()
-            await eventually(lambda: not topic.state.subscriptions["s"].backlog_messages)
+            await eventually(lambda: not topic.state.subscriptions["s"].backlog.messages)
 
             assert await dead_payloads(other.node) == [b"poison"]
             with pytest.raises(OperationTimeout):

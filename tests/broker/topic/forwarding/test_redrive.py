@@ -25,7 +25,7 @@ async def redrive(node: Node, request: RedriveRequest = REQUEST) -> RedriveProgr
 
 
 async def left(node: Node) -> int:
-    return (await node.topic(DEAD)).state.subscriptions["redrive"].backlog_messages
+    return (await node.topic(DEAD)).state.subscriptions["redrive"].backlog.messages
 
 
 async def test_dead_letters_go_back_as_they_were() -> None:
@@ -166,7 +166,9 @@ async def test_one_run_at_a_time() -> None:
         made.forwarder.gate.clear()
         first = asyncio.ensure_future(redrive(node))
         topic = await node.topic(DEAD)
-        await eventually(lambda: TOPIC in topic.state.subscriptions["redrive"].forward_plans)
+        await eventually(
+            lambda: TOPIC in topic.state.subscriptions["redrive"].dead_lettering.forward_plans
+        )
 
         with pytest.raises(ConsumerBusy):
             await redrive(node)
@@ -192,7 +194,7 @@ async def cut_off(made: World, *, stored: bool) -> Node:
     run = asyncio.ensure_future(redrive(dying))
     subscription = topic.state.subscriptions["redrive"]
     before = len(made.forwarder.batches)
-    await eventually(lambda: TOPIC in subscription.forward_plans)
+    await eventually(lambda: TOPIC in subscription.dead_lettering.forward_plans)
     if stored:
         await eventually(lambda: len(made.forwarder.batches) > before)
     await made.kill(dying)
@@ -222,7 +224,7 @@ async def test_dead_letters_are_kept_for_a_redrive_though_others_acknowledge_the
         subscriptions = (await node.topic(DEAD)).state.subscriptions
 
         assert subscriptions["redrive"].durable
-        assert subscriptions["redrive"].backlog_messages == 1
+        assert subscriptions["redrive"].backlog.messages == 1
 
 
 @pytest.mark.extended

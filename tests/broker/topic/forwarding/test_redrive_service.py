@@ -126,7 +126,7 @@ async def test_a_client_that_leaves_ends_its_redrive() -> None:
         made.forwarder.gate.clear()
         run = asyncio.ensure_future(client.redrive(DEAD_NAME))
         subscription = (await broker.node.topic(DEAD)).state.subscriptions["redrive"]
-        await eventually(lambda: TOPIC in subscription.forward_plans)
+        await eventually(lambda: TOPIC in subscription.dead_lettering.forward_plans)
 
         run.cancel()
         await asyncio.gather(run, return_exceptions=True)

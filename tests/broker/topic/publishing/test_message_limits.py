@@ -53,7 +53,7 @@ async def test_a_stored_message_above_every_limit_waits_alone(monkeypatch):
         source = await DeadLetterSource.open(node)
 
         await source.give(stored.ledger_id, stored.entry_id, 0b11)
-        await eventually(lambda: source.subscription.backlog_messages == 1)
+        await eventually(lambda: source.subscription.backlog.messages == 1)
 
         assert await dead_payloads(node) == [bytes(1)]
         await eventually(
@@ -75,7 +75,7 @@ async def test_a_message_without_space_for_more_properties_waits_alone():
         source = await DeadLetterSource.open(node)
 
         await source.give(stored.ledger_id, stored.entry_id, 0b11)
-        await eventually(lambda: source.subscription.backlog_messages == 1)
+        await eventually(lambda: source.subscription.backlog.messages == 1)
 
         assert await dead_payloads(node) == [b"good"]
         await eventually(lambda: "properties" in source.topic.forward_queues.problems.get("s", ""))

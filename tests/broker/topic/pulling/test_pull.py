@@ -30,7 +30,7 @@ async def virtual_time():
 
 
 async def backlog(node: Node) -> int:
-    return (await node.topic()).state.subscriptions["s"].backlog_messages
+    return (await node.topic()).state.subscriptions["s"].backlog.messages
 
 
 async def test_a_pull_brings_what_is_there_and_never_more_than_was_requested() -> None:
@@ -419,7 +419,7 @@ async def test_each_member_of_a_broadcast_pulls_and_settles_for_itself() -> None
         await two.settle(cumulative=position_of(two.deliveries[0]))
 
         topic = await node.topic()
-        assert [member.backlog_messages for member in topic.members_of("s")] == [0, 2]
+        assert [member.backlog.messages for member in topic.members_of("s")] == [0, 2]
 
 
 async def test_keys_are_pulled_in_order_by_pullers_that_share_them() -> None:

@@ -122,7 +122,7 @@ async def test_a_puller_that_closes_leaves_everything_to_others() -> None:
         assert contents(found) == [b"a", b"b"]
         assert [one.redelivery_count for one in found] == [0, 0]
         await other.acknowledge_cumulative(found[1])
-        assert (await broker.node.topic()).state.subscriptions["s"].backlog_messages == 0
+        assert (await broker.node.topic()).state.subscriptions["s"].backlog.messages == 0
 
 
 async def test_pulling_and_settling_go_on_at_the_next_owner() -> None:
@@ -184,7 +184,7 @@ async def test_pulls_are_relayed_to_an_owner_the_client_cannot_reach() -> None:
             answer = pb.SettleReply.FromString(await tell(told.SerializeToString()))
             assert not answer.HasField("error")
             topic = await owner.node.topic()
-            assert topic.state.subscriptions["s"].backlog_messages == 0
+            assert topic.state.subscriptions["s"].backlog.messages == 0
 
             broken = pb.ReceiveReply.FromString(await receive(b"\xff"))
             assert broken.error.code == pb.INVALID_FRAME

@@ -175,7 +175,7 @@ async def test_a_cluster_without_consumers_does_not_dead_letter_what_failed_else
         await west.client.admin.topics.unload(TOPIC)
 
         reloaded = await west.topic()
-        assert not reloaded.state.subscriptions["s"].dead_letter_recovery._task
+        assert not reloaded.state.subscriptions["s"].dead_lettering.recovery._task
         assert await west.backlog() == await east.backlog() == ["fails once"]
 
 

@@ -332,7 +332,7 @@ async def test_a_quota_that_is_lifted_while_it_evicts_spares_what_is_left() -> N
         go_on.set()
         await settle()
 
-        assert topic.state.subscriptions["s"].backlog_messages == 1
+        assert topic.state.subscriptions["s"].backlog.messages == 1
 
 
 async def test_what_was_too_old_for_a_quota_that_is_gone_is_not_evicted() -> None:
@@ -353,7 +353,7 @@ async def test_what_was_too_old_for_a_quota_that_is_gone_is_not_evicted() -> Non
         await eventually(lambda: not topic.quota.holds)
         await settle()
 
-        assert topic.state.subscriptions["s"].backlog_messages == 1
+        assert topic.state.subscriptions["s"].backlog.messages == 1
         assert await problem(node) is None
 
 
@@ -375,7 +375,7 @@ async def test_a_new_owner_evicts_nothing_that_the_quota_allows() -> None:
         await settle()
 
         assert topic.quota.evicted == {}
-        assert topic.state.subscriptions["s"].backlog_messages == 4
+        assert topic.state.subscriptions["s"].backlog.messages == 4
 
 
 async def test_a_consumer_that_is_too_slow_does_not_let_producers_go_on() -> None:

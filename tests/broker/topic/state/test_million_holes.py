@@ -72,7 +72,7 @@ async def test_half_a_million_holes_are_exact_and_survive() -> None:
 
         topic = await node.topic()
         subscription = topic.state.subscriptions["s"]
-        assert subscription.backlog_messages == TOTAL // 2
+        assert subscription.backlog.messages == TOTAL // 2
         assert counter.session.unacknowledged == TOTAL // 2
         assert subscription.cursor.chunk_count <= TOTAL // 4_096 + 1
         assert sum(len(encode(record)) for record in subscription.snapshot()) < 20_000
@@ -85,4 +85,4 @@ async def test_half_a_million_holes_are_exact_and_survive() -> None:
         await eventually(lambda: again.messages == TOTAL // 2)
         assert again.skipped == {EVERY_SECOND.to_bytes(MESSAGES // 8, "little")}
         restored = (await successor.topic()).state.subscriptions["s"]
-        assert restored.backlog_messages == again.session.unacknowledged == TOTAL // 2
+        assert restored.backlog.messages == again.session.unacknowledged == TOTAL // 2

@@ -113,4 +113,4 @@ async def test_failed_messages_of_a_member_are_its_own() -> None:
         await settle()
         assert two.payloads == [b"1"]
         found = (await node.topic()).members_of("g")[0]
-        assert found.dead_letter_target == "persistent://public/default/orders-g-dead"
+        assert found.dead_lettering.target == "persistent://public/default/orders-g-dead"

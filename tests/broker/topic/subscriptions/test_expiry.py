@@ -53,7 +53,7 @@ async def test_what_waited_longer_than_the_topic_allows_is_not_delivered() -> No
         assert await subscriber.receive(1) == [b"young"]
         subscription = await subscription_of(node)
         assert subscription.expiry.expired_messages == 2
-        assert subscription.backlog_messages == 1
+        assert subscription.backlog.messages == 1
 
 
 async def test_expired_messages_stay_acknowledged_at_the_next_owner() -> None:
@@ -69,7 +69,7 @@ async def test_expired_messages_stay_acknowledged_at_the_next_owner() -> None:
 
         other = await made.broker("b2")  # with no time to live at all
 
-        assert (await subscription_of(other)).backlog_messages == 0
+        assert (await subscription_of(other)).backlog.messages == 0
 
 
 async def test_expiry_is_to_the_millisecond() -> None:
@@ -118,7 +118,7 @@ async def test_the_shorter_of_both_times_to_live_counts() -> None:
         subscriber.session.redeliver([position_of(subscriber.deliveries[0])])
 
         subscription = await subscription_of(node)
-        await eventually(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog.messages == 0)
         assert subscription.expiry.expired_messages == 3
         assert len(subscriber.payloads) == 4
 
@@ -137,10 +137,10 @@ async def test_what_is_at_a_consumer_does_not_expire_under_it() -> None:
         await maintained(node)
 
         subscription = await subscription_of(node)
-        assert subscription.backlog_messages == 2
+        assert subscription.backlog.messages == 2
         assert subscription.expiry.expired_messages == 1
         assert await subscriber.acknowledge(*map(position_of, subscriber.deliveries)) is None
-        assert subscription.backlog_messages == 0
+        assert subscription.backlog.messages == 0
 
 
 async def test_messages_expire_without_any_consumer() -> None:
@@ -155,7 +155,7 @@ async def test_messages_expire_without_any_consumer() -> None:
         await maintained(node)
 
         subscription = await subscription_of(node)
-        assert subscription.backlog_messages == 5  # of seconds 50 to 90
+        assert subscription.backlog.messages == 5  # of seconds 50 to 90
         assert subscription.durable_floor == 5
         assert subscription.expiry.expired_messages == 5
 
@@ -175,7 +175,7 @@ async def test_messages_with_times_of_their_own_expire_without_any_consumer() ->
 
         subscription = await subscription_of(node)
         assert subscription.expiry.expired_messages == 4  # behind one that lives nobody looks
-        assert subscription.backlog_messages == 2
+        assert subscription.backlog.messages == 2
         subscriber = await Subscriber.open(node)
         await eventually(lambda: subscription.expiry.expired_messages == 5)
         assert await subscriber.receive(1) == [b"0"]
@@ -205,7 +205,7 @@ async def test_a_backlog_that_expires_later_is_not_read_again_before() -> None:
         await maintained(node)
 
         assert reads > 0
-        assert (await subscription_of(node)).backlog_messages == 0
+        assert (await subscription_of(node)).backlog.messages == 0
 
 
 async def test_a_backlog_that_is_wholly_at_consumers_is_not_read(
@@ -244,12 +244,12 @@ async def test_a_returned_message_expires_although_nobody_is_left() -> None:
         await maintained(node)
         node.clock.wall_offset_ms = 6_000
         await maintained(node)
-        assert (await subscription_of(node)).backlog_messages == 2
+        assert (await subscription_of(node)).backlog.messages == 2
 
         subscriber.session.close()
         await maintained(node)
 
-        assert (await subscription_of(node)).backlog_messages == 1
+        assert (await subscription_of(node)).backlog.messages == 1
 
 
 async def test_readers_get_what_is_stored_however_old() -> None:
@@ -273,11 +273,11 @@ async def test_a_clock_that_goes_back_lets_messages_live_longer() -> None:
         node.clock.wall_offset_ms = 120_000
 
         await maintained(node)
-        assert (await subscription_of(node)).backlog_messages == 2
+        assert (await subscription_of(node)).backlog.messages == 2
 
         node.clock.wall_offset_ms = (3600 + 61) * 1000
         await maintained(node)
-        assert (await subscription_of(node)).backlog_messages == 0
+        assert (await subscription_of(node)).backlog.messages == 0
 
 
 async def test_a_new_time_to_live_concerns_what_is_stored_already() -> None:
@@ -288,12 +288,12 @@ async def test_a_new_time_to_live_concerns_what_is_stored_already() -> None:
         node.clock.wall_offset_ms = 61_000
         await maintained(node)
         topic = await node.topic()
-        assert (await subscription_of(node)).backlog_messages == 1
+        assert (await subscription_of(node)).backlog.messages == 1
 
         topic.follow(MINUTE, topic.log.managed.policy)
         await maintained(node)
 
-        assert (await subscription_of(node)).backlog_messages == 0
+        assert (await subscription_of(node)).backlog.messages == 0
 
 
 @pytest.mark.extended
@@ -310,7 +310,7 @@ async def test_thousands_of_expired_entries_make_no_deep_recursion() -> None:
 
         subscriber.session.redeliver([position_of(one) for one in subscriber.deliveries])
 
-        await eventually(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog.messages == 0)
         assert subscription.expiry.expired_messages == 3_000
 
 
@@ -395,11 +395,11 @@ async def test_expired_messages_go_to_the_dead_letter_topic_and_count_once_they_
         subscription = await subscription_of(node)
         assert letters.payloads == [b"1", b"2", b"3"]
         assert [one[2:] for one in letters.given] == [(1, "expired"), (0, "expired")]
-        assert subscription.backlog_messages == 3
+        assert subscription.backlog.messages == 3
         assert subscription.expiry.expired_messages == 0
         letters.deliver_all()
 
-        assert subscription.backlog_messages == 0
+        assert subscription.backlog.messages == 0
         assert subscription.expiry.expired_messages == 3
         assert subscription.expiry.dead_lettering_messages == 0
 
@@ -464,7 +464,7 @@ async def test_a_seek_reconsiders_what_was_given_up() -> None:
         assert await subscriber.receive(1) == [b"1"]
         letters.waiting[0][2](None)  # type: ignore[operator]  # of before the seek
 
-        assert (await subscription_of(node)).backlog_messages == 1
+        assert (await subscription_of(node)).backlog.messages == 1
 
 
 async def test_the_dead_letter_topic_holds_dispatch_back(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -530,7 +530,7 @@ async def test_a_scan_does_not_list_all_messages_in_flight_for_each_read(
 
         await maintained(node)
 
-        assert (await subscription_of(node)).backlog_messages == 40
+        assert (await subscription_of(node)).backlog.messages == 40
 
 
 # --- by hand
@@ -585,7 +585,7 @@ async def test_expiring_by_hand_leaves_what_is_younger_and_what_is_at_consumers(
 
         assert await expire_messages(subscription, 20_000) == 2  # 10 and 20
 
-        assert subscription.backlog_messages == 3
+        assert subscription.backlog.messages == 3
         with pytest.raises(InvalidArgument):
             await expire_messages(subscription, -1)
 
@@ -608,7 +608,7 @@ async def test_what_is_at_several_consumers_is_left_out_of_a_range() -> None:
 
         subscription = await subscription_of(node)
         assert subscription.cursor.mask(0, 3) == 0b011
-        assert subscription.backlog_messages == 1
+        assert subscription.backlog.messages == 1
 
 
 async def test_a_backlog_that_could_not_be_read_expires_in_a_later_scan(
@@ -625,8 +625,8 @@ async def test_a_backlog_that_could_not_be_read_expires_in_a_later_scan(
         with monkeypatch.context() as patch:
             patch.setattr((await node.topic()).log, "read", unavailable)
             await maintained(node)
-        assert (await subscription_of(node)).backlog_messages == 1
+        assert (await subscription_of(node)).backlog.messages == 1
 
         await maintained(node)
 
-        assert (await subscription_of(node)).backlog_messages == 0
+        assert (await subscription_of(node)).backlog.messages == 0

@@ -454,4 +454,4 @@ async def test_thousands_of_holes_survive_compaction_and_a_new_owner() -> None:
         await again.receive(5_000)
         assert again.payloads == [b"%d" % number for number in range(0, 10_000, 2)]
         subscription = (await successor.topic()).state.subscriptions["s"]
-        assert subscription.backlog_messages == 5_000
+        assert subscription.backlog.messages == 5_000

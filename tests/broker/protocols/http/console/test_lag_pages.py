@@ -49,7 +49,9 @@ async def test_only_acknowledgements_and_rejections_count(world: World) -> None:
             await consumer.acknowledge(message)
     await world.client.admin.subscriptions.skip(topic, "billing", 2)
 
-    assert loaded(world, topic).state.subscriptions["billing"].lag_totals == LagTotals(8, 2, 1)
+    assert loaded(world, topic).state.subscriptions["billing"].backlog.lag_totals == LagTotals(
+        8, 2, 1
+    )
 
 
 async def test_a_cumulative_acknowledgement_and_a_filter_count_each_message(world: World) -> None:
@@ -60,7 +62,9 @@ async def test_a_cumulative_acknowledgement_and_a_filter_count_each_message(worl
         messages = [await consumer.receive(WAIT_MS) for _ in range(3)]
         await consumer.acknowledge_cumulative(messages[1])
 
-        assert loaded(world, topic).state.subscriptions["eu"].lag_totals == LagTotals(5, 4, 0)
+        assert loaded(world, topic).state.subscriptions["eu"].backlog.lag_totals == LagTotals(
+            5, 4, 0
+        )
 
 
 async def test_a_reloaded_topic_keeps_the_age_and_starts_new_rates(world: World) -> None:

@@ -1,0 +1,16 @@
+"""The settings that a queue's rules replace in its subscription."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from broker.topic.dispatch.dead_letter_port import DeadLetters
+from broker.topic.state.state_records import Acknowledged
+from tenants.policies import TopicPolicies
+
+
+class QueueOverrides(NamedTuple):
+    policies: TopicPolicies
+    max_deliveries: int
+    dead_letters: DeadLetters
+    on_acknowledged: Callable[[Acknowledged], None]
+    may_dispatch: bool = True
