@@ -1,4 +1,7 @@
-"""Compression of payload sections. The libraries are optional and imported on first use."""
+"""Compression of payload sections.
+
+The libraries are required, but each is imported on first use, so that the SDK starts faster.
+"""
 
 import zlib
 from collections.abc import Callable
