@@ -3,19 +3,20 @@
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Protocol
+from contextlib import suppress
+from typing import Protocol, override
 
 from broker.api.connection import Connection, Socket
 from broker.protocols.handler import HandlerContext, HandlerCounters
 from broker.service.broker import Broker
 from broker.topic.memory.share import Account
+from magnetar.concurrency.waiters import Waiters
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.network import Address
 from serverlib.runtime.ports import BACKLOG, Sockets, cannot_listen, open_sockets
 from serverlib.runtime.tls import Tls
 from serverlib.runtime.tls_server import TlsServer
 
-CLOSE_POLL_S = 0.01
 ACCEPT_PAUSE_S = 0.001
 
 
@@ -143,13 +144,31 @@ class OpenConnection(Protocol):
     def abort(self) -> None: ...
 
 
+class OpenConnections(set[OpenConnection]):
+    """The open connections of one handler. Each leaves the set with `discard`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._emptied = Waiters()
+
+    @override
+    def discard(self, connection: object, /) -> None:
+        super().discard(connection)
+        if not self:
+            self._emptied.wake()
+
+    async def until_empty(self) -> None:
+        while self:
+            await self._emptied.wait()
+
+
 class TcpHandler(ABC):
     """A `ProtocolHandler`. Each connection keeps itself in `connections` while it is open."""
 
     protocol: str
 
     def __init__(self, address: Address, tls: Tls | None, *listener_ports: int) -> None:
-        self.connections: set[OpenConnection] = set()
+        self.connections = OpenConnections()
         self._listener_ports = listener_ports
         self._address = address
         self._tls = tls
@@ -162,7 +181,7 @@ class TcpHandler(ABC):
 
     @property
     def counters(self) -> HandlerCounters:
-        return HandlerCounters(streams=sum(one.streams for one in self.connections))
+        return HandlerCounters(streams=sum(connection.streams for connection in self.connections))
 
     async def open(self) -> Address:
         host = self._address.host
@@ -186,24 +205,26 @@ class TcpHandler(ABC):
                 TlsServer(sockets, connection, lambda: tls.current().server, tls.admit_plain)
             ]
             return
-        for one in sockets:
+        for listener in sockets:
             loop = asyncio.get_running_loop()
-            self._servers.append(await loop.create_server(connection, sock=one, backlog=BACKLOG))
+            self._servers.append(
+                await loop.create_server(connection, sock=listener, backlog=BACKLOG)
+            )
 
     async def close(self, grace_s: float | None) -> None:
         if self._servers and self._clock is not None:
             # asyncio leaks a socket that it has accepted but not yet given to a transport. Right
             # after a timer there is no such socket.
             await self._clock.sleep(ACCEPT_PAUSE_S)
-        for one in (*self._servers, *self._sockets):
-            one.close()
+        for listener in (*self._servers, *self._sockets):
+            listener.close()
         self._servers, self._sockets = [], []
         await yield_to_loop()  # the newest connections add themselves to `connections`
-        if grace_s is not None and (clock := self._clock) is not None:
-            deadline_s = clock.monotonic_s() + grace_s
+        if grace_s is not None and self._clock is not None:
             for connection in [*self.connections]:
                 connection.close()
-            while self.connections and clock.monotonic_s() < deadline_s:
-                await clock.sleep(CLOSE_POLL_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(grace_s):
+                    await self.connections.until_empty()
         for connection in [*self.connections]:
             connection.abort()

@@ -294,7 +294,7 @@ class Topic:
             or self.is_forwarding
             or (self.fetcher is not None and self.fetcher.waiting)
             or self.log.transactions.open
-            or any(one.in_use for one in self.features)
+            or any(feature.in_use for feature in self.features)
         )
 
     @property
@@ -332,10 +332,10 @@ class Topic:
         A broadcast group has one subscription per member. If `name` is a broadcast group, `member`
         selects the subscription.
         """
-        found = self.state.subscriptions.get(name)
-        if found is None and member:
-            found = self.state.subscriptions.get(f"{name}{SEPARATOR}{member}")
-        return found
+        subscription = self.state.subscriptions.get(name)
+        if subscription is None and member:
+            subscription = self.state.subscriptions.get(f"{name}{SEPARATOR}{member}")
+        return subscription
 
     def members_of(self, group: str) -> list[Subscription]:
         """Return the members of a broadcast group, sorted by name."""
@@ -412,13 +412,19 @@ class Topic:
 
     def _refusal_for(self, recipient: str, batch: Buffer) -> MagnetarError | None:
         named = [self.subscription_named(recipient), *self.members_of(recipient)]
-        if not (found := [one for one in named if one is not None and not one.deleted]):
+        existing = [
+            subscription
+            for subscription in named
+            if subscription is not None and not subscription.deleted
+        ]
+        if not existing:
             group, _, member = recipient.partition(SEPARATOR)
             return SubscriptionNotFound(
                 f"{f'member {member!r} of ' if member else ''}subscription {group!r} of"
                 f" {self._name} no longer exists; create it again, or name a topic with --to"
             )
-        if (wanted := skipping_filter([one.filter for one in found], batch)) is not None:
+        filters = [subscription.filter for subscription in existing]
+        if (wanted := skipping_filter(filters, batch)) is not None:
             return NotSupported(
                 f"subscription {group_of(recipient)!r} of {self._name} now has the {wanted}, which"
                 " would discard some of them; redrive with that filter, widen the subscription's,"
@@ -536,7 +542,11 @@ class Topic:
 
     def durable_subscriptions(self) -> Iterator[Subscription]:
         """Return the durable subscriptions, which keep their backlog from being deleted."""
-        return (one for one in self.state.subscriptions.values() if one.durable)
+        return (
+            subscription
+            for subscription in self.state.subscriptions.values()
+            if subscription.durable
+        )
 
     def acknowledged_below(self) -> int:
         """Return the ordinal below which no client or peer needs a message."""
@@ -669,7 +679,9 @@ class Topic:
         managed = self.log.managed
         if not managed.persistent:
             return 0 if self.memory is None else self.memory.spilled_bytes
-        in_log = sum(managed.bytes_of(one) for one in managed.record.ledgers if not one.size_bytes)
+        in_log = sum(
+            managed.bytes_of(ledger) for ledger in managed.record.ledgers if not ledger.size_bytes
+        )
         return in_log + managed.schedule.size_bytes + self.publishing.pending_bytes
 
     async def maintain(self) -> None:
@@ -818,6 +830,7 @@ class Topic:
         for subscription in self.durable_subscriptions():
             subscription.absences.expire_all()  # the next owner would not know of these (I30)
         self.closing = True
+        self.publishing.backpressure.release_write_waiters()
         self.inactivity.close()
         self.deadlines.close(is_in_use=self.in_use)
         self.state.snapshots.stop()
@@ -829,7 +842,7 @@ class Topic:
                     subscription.pause()
                 await all_done(subscription.flushed() for subscription in self.subscriptions())
                 while (self.log.pending_entries or self.schedule.in_flight) and not self.closed:
-                    await self._clock.sleep(0.002)
+                    await self.publishing.backpressure.next_write()
                 for session in list(self.publishing.producers.values()):
                     session.flush()
                 if not self.closed and self.state.checkpoint_is_due:

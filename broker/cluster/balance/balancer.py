@@ -20,12 +20,12 @@ from broker.cluster.ownership.placement import Placement
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.settings import BrokerSettings
 from magnetar.admin.values import BrokerLoad
+from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import MagnetarError, NotOwner, ResourceInUse, ResourceNotFound
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerDirectory, BrokerRegistration, hand_off_targets
 
-POLL_INTERVAL_S: Final = 0.02
 LEAVING_PASSES: Final = 2
 """The number of attempts to hand off topics to other brokers before this broker stops.
 
@@ -81,6 +81,7 @@ class Balancer:
             placement=placement,
             hand_offs=self.hand_offs,
             unload=claims.unload,
+            on_moved=registry.departures.wake,
             connect=connect,
             clock=clock,
             limits=limits,
@@ -115,7 +116,7 @@ class Balancer:
                 for _ in range(LEAVING_PASSES):
                     with acting_as(SYSTEM):
                         await self._eviction.evict(
-                            one for one in self._registry.all() if one.needs_owner
+                            topic for topic in self._registry.all() if topic.needs_owner
                         )
         except TimeoutError:
             _log.warning(
@@ -155,11 +156,11 @@ class Balancer:
             raise ResourceInUse(f"{self._broker_id} is draining and takes no topics")
 
     async def hand_off(self, topic: str, target_id: str) -> None:
-        found = self._registry.get(topic)
-        if found is None or found.memory is not None:
+        loaded = self._registry.get(topic)
+        if loaded is None or loaded.memory is not None:
             raise NotOwner(f"{topic} is not a persistent topic that {self._broker_id} owns")
         if target_id != self._broker_id:
-            await self.hand_offs.move(found, self._named(target_id))
+            await self.hand_offs.move(loaded, self._named(target_id))
 
     async def drain(self, draining: bool) -> int:
         """Start or stop draining this broker, and return the number of topics that it still has.
@@ -174,10 +175,11 @@ class Balancer:
             )
         await self._membership.set_draining(draining)
         self._evict_now.set()
+        self._registry.departures.wake()  # claims count only while this broker is draining
         with suppress(TimeoutError):
             async with asyncio.timeout(self._limits.call_timeout_s / 2):
                 while draining and self._topics_left():
-                    await self._clock.sleep(POLL_INTERVAL_S)
+                    await self._registry.departures.wait()
         return self._topics_left()
 
     def _topics_left(self) -> int:
@@ -188,24 +190,29 @@ class Balancer:
         return self.peer(broker.broker_id)
 
     def _named(self, broker_id: str) -> BrokerRegistration:
-        found = self._directory.get(BrokerId(broker_id))
-        if found is None:
-            alive = ", ".join(one.broker_id for one in self._directory.all())
+        broker = self._directory.get(BrokerId(broker_id))
+        if broker is None:
+            alive = ", ".join(other.broker_id for other in self._directory.all())
             raise ResourceNotFound(
                 f"no live broker has the id {broker_id!r}; the live brokers are: {alive}"
             )
-        return found
+        return broker
 
     def _has_successor(self) -> bool:
         targets = hand_off_targets(self._directory.all())
-        return any(one.broker_id != self._broker_id for one in targets)
+        return any(target.broker_id != self._broker_id for target in targets)
 
     async def _wait_for_successor(self) -> bool:
         """Return whether there is one. The cached list may lack a broker that has just resumed."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(self._limits.call_timeout_s / 4):
-                while not self._has_successor():
-                    await self._clock.sleep(POLL_INTERVAL_S)
+        changed = Waiters()
+        stop_watching = self._directory.on_change(changed.wake)
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._limits.call_timeout_s / 4):
+                    while not self._has_successor():
+                        await changed.wait()
+        finally:
+            stop_watching()
         return self._has_successor()
 
     async def _evict_forever(self) -> None:

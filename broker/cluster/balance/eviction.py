@@ -34,6 +34,7 @@ class Eviction:
     here.
 
     Topics in use are handed to other brokers. Unused topics are only closed, by calling `unload`.
+    It calls `on_moved` whenever `moving` has fallen.
     """
 
     def __init__(
@@ -44,6 +45,7 @@ class Eviction:
         placement: Placement,
         hand_offs: HandOffs,
         unload: Callable[[Topic], Awaitable[None]],
+        on_moved: Callable[[], None],
         connect: Connect,
         clock: Clock,
         limits: BalanceLimits,
@@ -54,6 +56,7 @@ class Eviction:
         self._placement = placement
         self._hand_offs = hand_offs
         self._unload = unload
+        self._on_moved = on_moved
         self._connect = connect
         self._clock = clock
         self._limits = limits
@@ -69,7 +72,9 @@ class Eviction:
 
         Unused topics are left out, because maintenance unloads them anyway.
         """
-        placed = [one for one in topics if one.policies.restrict_brokers and one.needs_owner]
+        placed = [
+            topic for topic in topics if topic.policies.restrict_brokers and topic.needs_owner
+        ]
         allowed = await self._placement.allowed(topic.name for topic in placed)
         return [topic for topic in placed if self._broker_id not in allowed[topic.name]]
 
@@ -85,14 +90,14 @@ class Eviction:
             topics = await self._misplaced(topics)
         topics = [topic for topic in topics if topic.memory is None]
         others = {
-            str(one.broker_id): one
-            for one in hand_off_targets(self._directory.all())
-            if one.broker_id != self._broker_id
+            str(broker.broker_id): broker
+            for broker in hand_off_targets(self._directory.all())
+            if broker.broker_id != self._broker_id
         }
         if not topics or not others:
             return
         reports = await loads_of(list(others.values()), self._connect)
-        loads = {one.broker_id: one.load for one in reports}
+        loads = {report.broker_id: report.load for report in reports}
         busy = await busy_topics(topics, self._clock, self._limits.window_s)
         allowed = await self._placement.allowed(
             (topic.name for topic in topics), leaving=self._broker_id if draining else ""
@@ -101,7 +106,7 @@ class Eviction:
         async def move(topic: Topic) -> None:
             if topic.closing or draining != self._membership.draining:
                 return
-            targets = [one for one in loads if one in allowed[topic.name]]
+            targets = [broker_id for broker_id in loads if broker_id in allowed[topic.name]]
             self.moving += 1
             try:
                 if not topic.needs_owner:
@@ -114,6 +119,7 @@ class Eviction:
                 _log.warning("%s was not moved to another broker: %s", topic.name, error)
             finally:
                 self.moving -= 1
+                self._on_moved()
 
         await self._staggered(move, sorted(topics, key=lambda topic: -busy.get(topic, 0.0)))
 

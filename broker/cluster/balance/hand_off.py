@@ -32,7 +32,6 @@ Producers must wait while the new owner replays the state log, so the log should
 """
 ROUND_TRIPS_S: Final = 0.1
 """The time allowed for a few network round trips between a client and this broker."""
-POLL_INTERVAL_S: Final = 0.01
 
 _log = logging.getLogger(__name__)
 
@@ -86,9 +85,9 @@ class HandOffs:
                     await topic.state.compact()
         await self._connect(target).expect(topic.name)
         await all_done(
-            self._settle(one)
-            for one in topic.durable_subscriptions()
-            if one.consumers or one.absences
+            self._settle(subscription)
+            for subscription in topic.durable_subscriptions()
+            if subscription.consumers or subscription.absences
         )
         topic.refuse_if_closing()
         _log.info("handing %s over to %s", topic.name, target.broker_id)
@@ -108,5 +107,5 @@ class HandOffs:
         with suppress(TimeoutError, MagnetarError):  # closing finds a failed log too
             async with asyncio.timeout(self._limits.settle_s if shared else ROUND_TRIPS_S):
                 while subscription.view.messages_in_flight:
-                    await self._clock.sleep(POLL_INTERVAL_S)
+                    await subscription.dispatcher.activity.wait()
                 await subscription.flushed()

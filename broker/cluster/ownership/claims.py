@@ -5,7 +5,7 @@ or closing. Lookups keep sending the topic's clients here. A draining broker mus
 these failed topics as well as its loaded topics.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from itertools import batched
@@ -106,6 +106,11 @@ class Claims:
         """
         return name in self.names and await self._abandon(name, lambda _name: True)
 
+    def forget(self, names: Iterable[str]) -> None:
+        """Note that the records of these topics no longer name this broker as the owner."""
+        self.names.difference_update(names)
+        self._registry.departures.wake()
+
     def _is_unused(self, name: str) -> bool:
         return self._registry.get(name) is None and not self._registry.is_busy_with(name)
 
@@ -123,7 +128,7 @@ class Claims:
         except BadVersion:
             return False
         if may_release(name):
-            self.names.discard(name)
+            self.forget([name])
             self._on_abandoned(name)
         return changed
 

@@ -12,6 +12,7 @@ from broker.settings import BrokerLimits
 from broker.topic.topic import Topic
 from ledger.load_admission import LoadAdmission
 from magnetar.concurrency.shielded import shield
+from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import (
     ConnectionFailed,
     InvalidFrame,
@@ -53,6 +54,8 @@ class TopicRegistry:
         self._closing: dict[str, asyncio.Task[None]] = {}
         self._failures = FIFOCache[str, LoadFailure](MAX_FAILURES)
         self._ending: set[asyncio.Task[None]] = set()
+        self.departures = Waiters()
+        """The tasks that wait until a topic has closed, has moved away or is no longer claimed."""
 
     def __len__(self) -> int:
         return len(self._topics)
@@ -159,12 +162,13 @@ class TopicRegistry:
     def recent_failures(self) -> list[LoadFailure]:
         """Return the topics whose last load, within `FAILURE_KEPT_S`, failed on their data."""
         oldest_s = asyncio.get_running_loop().time() - FAILURE_KEPT_S
-        return [one for one in self._failures.values() if one.time_s >= oldest_s]
+        return [failure for failure in self._failures.values() if failure.time_s >= oldest_s]
 
     def remove(self, topic: Topic) -> None:
         """Forget a topic that has closed."""
         if self._topics.get(topic.name) is topic:
             del self._topics[topic.name]
+            self.departures.wake()
 
     async def unload(self, topic: Topic, successor: BrokerRegistration | None = None) -> None:
         """Close a topic gracefully.

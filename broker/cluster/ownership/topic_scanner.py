@@ -159,7 +159,7 @@ class TopicScanner:
                 mine = full in self._claims.names or self._is_preferred(full)
                 if mine and self._registry.get(full) is None:
                     yield TopicName.parse(full)
-        self._claims.names -= gone
+        self._claims.forget(gone)
 
     def _is_preferred(self, full: str) -> bool:
         chosen = preferred(full, self._directory.all())
@@ -177,7 +177,7 @@ class TopicScanner:
         if alive is not None and alive.broker_id == self._broker_id:
             # The topic failed here or could not be released, so other brokers skip it.
             return bool(record.deleting or has_ledgers)
-        self._claims.names.discard(name.full)
+        self._claims.forget([name.full])
         if alive is not None or not self._is_preferred(name.full):
             return False
         if owner is not None and has_ledgers:

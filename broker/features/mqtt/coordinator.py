@@ -2,7 +2,8 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 from typing import Final, NoReturn
 
@@ -28,14 +29,13 @@ from broker.features.mqtt.state.store import MqttStore
 from broker.features.mqtt.stats import stored_from
 from broker.topic.on_done import OnDone, done
 from ledger.offload.waiting import ColdReads, StillLoading, StoreUnavailable
+from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConnectionFailed, MagnetarError, NotOwner
 from magnetar.runtime.clock import yield_to_loop
 from serverlib.runtime.cycles import free_when_unused
 
 RETRY_S: Final = 1.0
 HAND_OFF_TIMEOUT_S: Final = 2.0
-HAND_OFF_POLL_S: Final = 0.002
-LOADED_POLL_S: Final = 0.01
 
 _log = logging.getLogger(__name__)
 
@@ -66,6 +66,7 @@ class MqttCoordinator:
         """The callbacks of the running admin calls. They get an error if the topic closes."""
         self._problem = ""
         self._has_messages, self._is_loaded = asyncio.Event(), asyncio.Event()
+        self._loaded_or_closed = Waiters()
         self._reported_ordinal = 0
         self._cold_reads = ColdReads[MqttSession](context.clock)
         self._store_problem = ""
@@ -77,7 +78,7 @@ class MqttCoordinator:
             self._spawn(
                 delivery.reader.run(host.name, retained, delivery.resume), "retained reads"
             ),
-            *(self._spawn(one, "retained messages") for one in retained.tasks()),
+            *(self._spawn(work, "retained messages") for work in retained.tasks()),
             self._spawn(self.clients.subscribing.system_topics.run(self.commit), "MQTT figures"),
         ]
 
@@ -144,26 +145,33 @@ class MqttCoordinator:
         if self.is_closed or not self._is_loaded.is_set():
             return
         self.intake.stop()
-        if not await self._until(lambda: self.intake.is_settled) or self.is_closed:
+        is_settled = await self._until(lambda: self.intake.is_settled, self.intake.reported.wait)
+        if not is_settled or self.is_closed:
             return
         self._stop()
         self._delivery.store_queues()
         self._journal.change(HandedOff())
         self._store.is_handed_off = True
         self._journal.commit()
-        if not await self._until(lambda: self._journal.is_idle):
+        if not await self._until(lambda: self._journal.is_idle, self._journal.last_write):
             return
         for link in self.links:
             link.send([Event(Event.HANDED_OFF)])
 
-    async def _until(self, is_done: Callable[[], bool]) -> bool:
-        deadline_s = self._clock.monotonic_s() + HAND_OFF_TIMEOUT_S
-        while not (is_done() or self._host.closing) and self._clock.monotonic_s() < deadline_s:
-            await self._clock.sleep(HAND_OFF_POLL_S)
+    async def _until(
+        self, is_done: Callable[[], bool], change: Callable[[], Awaitable[None]]
+    ) -> bool:
+        """Wait for a step of the hand-off, and return whether it is done in time."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HAND_OFF_TIMEOUT_S):
+                while not (is_done() or self._host.closing):
+                    await change()
         return is_done()
 
     def _stop(self) -> None:
         self.is_closed = True
+        self._loaded_or_closed.wake()
+        self.intake.reported.wake()
         for task in self._tasks:
             task.cancel()
         self._cold_reads.close()
@@ -197,7 +205,7 @@ class MqttCoordinator:
             )
             link.send([disconnect_event(reason, problem)])
             raise ConnectionFailed(problem)
-        for other in [one for one in self.links if link.id and one.id == link.id]:
+        for other in [other for other in self.links if link.id and other.id == link.id]:
             replaced = ConnectionFailed("the link has opened a newer stream")
             if other.stream > link.stream:
                 raise replaced
@@ -224,7 +232,7 @@ class MqttCoordinator:
     async def until_loaded(self) -> None:
         """Wait until the messages of the previous owner are routed. Raises NotOwner."""
         while not (self._is_loaded.is_set() or self.is_closed):
-            await self._clock.sleep(LOADED_POLL_S)
+            await self._loaded_or_closed.wait()
         self._check_open()
 
     async def close_client(self, client_id: str, *, ends_session: bool) -> None:
@@ -319,6 +327,7 @@ class MqttCoordinator:
                 self._reported_ordinal = end
                 if end >= loaded_ordinal and not self._is_loaded.is_set():
                     self._is_loaded.set()
+                    self._loaded_or_closed.wake()
                     self.clients.loaded()
             self._report()
             self.retained.wake()

@@ -33,7 +33,6 @@ from magnetar.topic import TopicName
 from serverlib.runtime.cycles import free_when_unused
 
 READ_BYTES: Final = 64 << 10
-FINISH_POLL_S: Final = 0.002
 
 _log = logging.getLogger(__name__)
 
@@ -73,7 +72,7 @@ class Forwarder:
         self._steps: deque[_Step] = deque()
         self._backlogs = QueueBacklogs(context, self._namespace, f"{topic.name}: MQTT messages")
         self._has_messages = asyncio.Event()
-        self._is_paused = False
+        self._is_paused = self._is_closed = False
         self._task = asyncio.create_task(self._run(), name="MQTT forwarding")
         self._task.add_done_callback(self._ended)
 
@@ -88,13 +87,20 @@ class Forwarder:
         self._has_messages.set()
 
     async def finish(self) -> None:
-        """Route nothing new, and wait until the routed copies are stored or one is refused."""
+        """Route nothing new, and wait until the routed copies are stored or one is refused.
+
+        Raises ConnectionFailed if the forwarder is closed first.
+        """
         self._is_paused = True
         while self._steps and not self._backlogs.problem:
-            await self._clock.sleep(FINISH_POLL_S)
+            if self._is_closed:
+                raise ConnectionFailed("forwarding stopped before the routed copies were stored")
+            await self._backlogs.changed.wait()
 
     def close(self) -> None:
         """Stop forwarding, and report no more progress."""
+        self._is_closed = True
+        self._backlogs.changed.wake()
         self._task.cancel()
         self._backlogs.close()
         free_when_unused(self)
@@ -118,6 +124,8 @@ class Forwarder:
                 for outgoing in self._messages(fetched, first):
                     await self._route(outgoing, step)
             self._stored(step)
+            if self._is_paused:  # no copy of this step may be left to wake `finish`
+                self._backlogs.changed.wake()
             await yield_to_loop()
 
     async def _read(self, ordinal: int) -> tuple[list[Fetched], int]:
@@ -157,7 +165,7 @@ class Forwarder:
         is_own = view.header.producer_name.startswith(PRODUCER_PREFIX)
         if not is_own or parse_prefix(entry.body)[0].origin is not None:
             return
-        for index in (one for one in indexes if entry.first_ordinal + one >= first):
+        for index in (index for index in indexes if entry.first_ordinal + index >= first):
             heading, time_ms = heading_at(view, index), entry.append_time_ms
             stored = with_content(heading, view, index, time_ms)
             message, expires_ms = stored.message, stored.expires_ms
@@ -169,7 +177,9 @@ class Forwarder:
         await self._backlogs.until_room()
         topology = await self._backlogs.retry(partial(self._owners.topology, self._namespace))
         whole = outgoing.message._replace(routing_key=outgoing.whole_key)
-        queues = [one for one in topology.route(JOINED_EXCHANGE, whole) if one is not MQTT_SESSIONS]
+        queues = [
+            queue for queue in topology.route(JOINED_EXCHANGE, whole) if queue is not MQTT_SESSIONS
+        ]
         self._owners.counters.routed += bool(queues)
         step.missing += len(queues)
         for queue in queues:

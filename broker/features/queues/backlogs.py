@@ -58,7 +58,8 @@ class QueueBacklogs:
         self._subject = subject
         self._backlogs: dict[_Target, _Backlog] = {}
         self._waiting_bytes = 0
-        self._has_room = Waiters()
+        self.changed = Waiters()
+        """The tasks that wait until copies are stored, or until there is a `problem`."""
         self._problems: dict[_Target | None, str] = {}
 
     def __bool__(self) -> bool:
@@ -84,7 +85,7 @@ class QueueBacklogs:
     async def until_room(self) -> None:
         """Wait until the backlogs are below `MAX_WAITING_BYTES`."""
         while self._waiting_bytes >= MAX_WAITING_BYTES:
-            await self._has_room.wait()
+            await self.changed.wait()
 
     async def retry[Result](self, attempt: Callable[[], Awaitable[Result]]) -> Result:
         """Repeat a step that prepares copies until it succeeds. Its error is the `problem`."""
@@ -134,7 +135,7 @@ class QueueBacklogs:
                     refused.append(copy)
                     refusal = error
             copies.extendleft(reversed(refused))
-            self._has_room.wake()
+            self.changed.wake()
             if refusal is None:
                 self._problems.pop(target, None)
             else:
@@ -145,4 +146,5 @@ class QueueBacklogs:
         if target not in self._problems:
             _log.warning("%s have to wait: %s", self._subject, error)
         self._problems[target] = str(error)
+        self.changed.wake()
         await self._clock.sleep(RETRY_S)

@@ -38,7 +38,8 @@ RETURN_S: Final = 30.0
 """How long an auto-delete queue waits for consumers that were lost without a cancellation."""
 SEAL_S: Final = 10.0
 """How long publishes and new consumers wait for a deletion with `if-empty` or `if-unused`."""
-POLL_S: Final = 0.05
+MIN_SEAL_WAIT_S: Final = 0.001
+"""The shortest wait for the end of a seal, because a timer may fire slightly early."""
 WAITING_TTL_MS: Final = 10_000
 """Replaces the shortest time to live while a consumer without a prefetch limit is reading."""
 
@@ -325,10 +326,10 @@ class OwnedQueue:
 
     def settled(self) -> None:
         """Let the next single active consumer begin, if the replaced ones hold no messages."""
-        for one in [
+        for consumer in [
             x for x in self._leaving if x in self._consumers and not x.session.has_in_flight
         ]:
-            del self._leaving[one]
+            del self._leaving[consumer]
             self.apply_credit(next(iter(self._consumers)))
 
     async def expire_short_lived(self) -> None:
@@ -428,7 +429,8 @@ class OwnedQueue:
 
     async def until_unsealed(self) -> None:
         while self.is_sealed:
-            await self.clock.sleep(POLL_S)
+            left_s = self._sealed_until_s - self.clock.monotonic_s()
+            await self.clock.sleep(max(left_s, MIN_SEAL_WAIT_S))
 
     def note_use(self) -> None:
         """Restart the time after which a queue without consumers is deleted."""
@@ -464,7 +466,7 @@ class OwnedQueue:
             except MagnetarError as error:
                 _log.info("%s: a rule of the queue has to wait: %s", self.host.name, error)
                 waits_s = [RETRY_S]
-            wait_s = min((one for one in waits_s if one is not None), default=None)
+            wait_s = min((seconds for seconds in waits_s if seconds is not None), default=None)
             self._has_deadline = wait_s is not None
             took_s = clock.monotonic_s() - began_s
             await clock.sleep(pause_s := min(max(PAUSE_PER_SCAN * took_s, MIN_PAUSE_S), RETRY_S))

@@ -16,6 +16,7 @@ from broker.topic.log.compacted_log import last_entry_of
 from broker.topic.log.topic_log import TopicLog
 from ledger.position import BEFORE_FIRST
 from magnetar.admin.topic_values import CompactionStats
+from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import MagnetarError, NotSupported
 from magnetar.runtime.clock import Clock
 from metadata.compaction import NOT_COMPACTED, CompactedRun
@@ -84,6 +85,7 @@ class Compactor:
         "_is_dispatch_stale",
         "_is_stopped",
         "_lock",
+        "_progressed",
         "_retry_s",
         "_task",
         "_waits_for_lag",
@@ -93,6 +95,7 @@ class Compactor:
         self._host = host
         self._context = context
         self._task: asyncio.Task[None] | None = None
+        self._progressed = Waiters()
         self._lock = asyncio.Lock()
         self._is_stopped = False
         self._is_dispatch_stale = False
@@ -336,6 +339,7 @@ class Compactor:
                     break
                 async with context.memory:
                     await rewrite.advance(target, self._tombstone_rules)
+                self._progressed.wake()
                 await self._erase()
                 self._error = ""
         except Exception as error:
@@ -351,6 +355,7 @@ class Compactor:
                 await self._drop_unfinished()
         finally:
             self._task = None
+            self._progressed.wake()
 
     def _tombstone_rules(self) -> TombstoneRules:
         return TombstoneRules(
@@ -388,9 +393,16 @@ class Compactor:
             await asyncio.wait([task])
             if self._task is task:  # it was cancelled before it started
                 self._task = None
+                self._progressed.wake()
+
+    async def until_first_run(self) -> None:
+        """Wait until the log has a compacted run, or no compaction is running."""
+        while self._host.log.compacted_run is None and self.is_running and not self._is_stopped:
+            await self._progressed.wait()
 
     def close(self) -> None:
         """Stop for good. The next owner continues."""
         self._is_stopped = True
+        self._progressed.wake()
         if self._task is not None:
             self._task.cancel()

@@ -162,6 +162,7 @@ class Dispatcher[C: Consumer]:
     def restart(self, after: Position) -> None:
         """Forget all outstanding messages, and continue after this position."""
         self._clear()
+        self.activity.wake()
         self.restarts += 1
         self._reader.seek(after)
         for consumer in self.consumers:
@@ -399,6 +400,7 @@ class Dispatcher[C: Consumer]:
             self._outcomes.take_back_lost(consumer)
         else:
             self._outcomes.take_all_back(consumer)
+        self.activity.wake()  # no pass follows if no consumer is left
         self._forget(consumer)
         self.schedule()
 
@@ -470,10 +472,12 @@ class Dispatcher[C: Consumer]:
     def take_back(self, consumer: C, key: EntryKey, mask: int, failure: Failure) -> None:
         """Queue those of these messages that a consumer has, for redelivery or dead-lettering."""
         self._outcomes.take_back(consumer, key, mask, failure)
+        self.activity.wake()  # no pass follows if they wait for a delay
 
     def take_back_unused(self, consumer: C, in_progress: Mapping[EntryKey, int]) -> None:
         """Queue a consumer's messages except `in_progress`, without counting a failure."""
         self._outcomes.take_back_unused(consumer, in_progress)
+        self.activity.wake()
 
     def take_back_untracked(
         self, entry: StoredEntry, mask: int, before: FailureHistory, failure: Failure

@@ -40,6 +40,8 @@ class Backpressure:
         """Counts the batches that are held back until earlier writes finish."""
         self.waiters = Waiters()
         """The tasks that wait for writes or for capacity."""
+        self._write_waiters: Waiters | None = None
+        """The tasks that wait for the next write. It is None without any, so writes skip a call."""
 
     @property
     def pending_bytes(self) -> int:
@@ -116,7 +118,21 @@ class Backpressure:
                 await self._log.wait_for_memory()
                 session.has_waited_for_memory = True
 
+    async def next_write(self) -> None:
+        """Wait until the log or the schedule has stored an entry, or the topic begins to close."""
+        if self._write_waiters is None:
+            self._write_waiters = Waiters()
+        await self._write_waiters.wait()
+
+    def release_write_waiters(self) -> None:
+        """Wake the tasks in `next_write`."""
+        waiters, self._write_waiters = self._write_waiters, None
+        if waiters is not None:
+            waiters.wake()
+
     def release_if_below_limit(self) -> None:
-        """Wake the waiting tasks if the pending bytes have fallen to half the limit."""
+        """Wake the tasks in `next_write`, and the others if at most half the limit is pending."""
+        if self._write_waiters is not None:
+            self.release_write_waiters()
         if self.waiters and self.pending_bytes <= self._limits.pending_publish_bytes // 2:
             self.waiters.wake()

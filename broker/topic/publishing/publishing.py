@@ -52,7 +52,6 @@ CLOSED_NAME_MS = 60_000
 """How long such a name is remembered after its client has closed the producer."""
 
 NEVER_RESIZED = Layout(0)
-STORED_POLL_S = 0.002
 
 
 class Publishing:
@@ -300,7 +299,11 @@ class Publishing:
 
     def _limit_refusal(self) -> ProducerBusy | None:
         limit = self.host.policies.max_producers_per_topic
-        if 0 < limit <= len(self.clients) + sum(one.is_counted for one in self.producers.values()):
+        if (
+            0
+            < limit
+            <= len(self.clients) + sum(session.is_counted for session in self.producers.values())
+        ):
             return ProducerBusy(
                 f"producer limit of {self.name} reached ({limit:,}; policy"
                 " max_producers_per_topic); close a producer or raise the limit"
@@ -388,7 +391,7 @@ class Publishing:
         """Wait until the messages before `ordinal` are stored. Raises NotOwner."""
         while self._log.end_ordinal < ordinal:
             self.host.refuse_if_closing()
-            await self._clock.sleep(STORED_POLL_S)
+            await self.backpressure.next_write()
 
     async def drained(self) -> None:
         """Wait until all appended batches are stored. Raises NotOwner if the topic closes first."""
@@ -405,6 +408,7 @@ class Publishing:
         self._storage.close()
         self._replacements.close()
         self.admission.close(error)
+        self.backpressure.release_write_waiters()
         self.release_waiters()
         for producer in list(self.producers.values()):
             producer.end(error)

@@ -31,6 +31,7 @@ from broker.topic.state.state_records import StateRecord
 from broker.topic.state.transaction_state import Ranges
 from broker.topic.subscriptions.subscription import Subscription
 from ledger.position import Position
+from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
@@ -159,6 +160,8 @@ class Replica:
         """By peer and key hash, the digest of a delayed message that only the peer still has as the
         key's value. Offers to that peer name it (G11).
         """
+        self.recorded = Waiters()
+        """The tasks that wait for the next call of `record`."""
 
     @property
     def origin(self) -> str:
@@ -242,6 +245,7 @@ class Replica:
     def record(self, record: ReplicationRecord, on_done: OnDone = lambda _error: None) -> None:
         """Apply a record to the state and write it. A failed write closes the topic."""
         self.state.apply(record)
+        self.recorded.wake()
         self.ledger.write(record, on_done)
 
     async def record_durably(self, record: ReplicationRecord) -> None:
@@ -273,7 +277,7 @@ async def until_first_ends(*work: Coroutine[object, object, None]) -> None:
 
     If the first coroutine to end raised an exception, the exception propagates.
     """
-    tasks = [asyncio.ensure_future(one) for one in work]
+    tasks = [asyncio.ensure_future(step) for step in work]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         next(task for task in tasks if task.done()).result()

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from broker.topic.log.stored_entry import StoredEntry
@@ -105,11 +106,11 @@ class ValueReceiver:
         )
 
     async def _wait_for(self, has_arrived: Callable[[], bool]) -> None:
-        """Give the links a few heartbeats to bring something."""
-        for _ in range(8 * ARRIVAL_WAIT_HEARTBEATS):
-            if has_arrived():
-                break
-            await self._replica.clock.sleep(self._replica.limits.heartbeat_s / 8)
+        """Give the links a few heartbeats to bring something that the replica records."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ARRIVAL_WAIT_HEARTBEATS * self._replica.limits.heartbeat_s):
+                while not has_arrived():
+                    await self._replica.recorded.wait()
 
     async def _keep_values(self) -> None:
         """Make this a compacted topic, which is possible once it has a message."""
@@ -240,8 +241,8 @@ class ValueReceiver:
         state = self._replica.state
         ledger = self._ledger_of(offered)
         scheduled = offer.scheduled
-        found = state.log.find(self._replica.ledger_of(scheduled), scheduled.number, 1)
-        fired = next(found, None) if scheduled.scheduled else None
+        runs = state.log.find(self._replica.ledger_of(scheduled), scheduled.number, 1)
+        fired = next(runs, None) if scheduled.scheduled else None
         stored = fired or next(state.log.find(ledger, offered.number, 1), None)
         had = bool(fired or state.had(ledger, offered.number, 1)) or (
             ledger.origin == HERE and offered.number < state.log.first
@@ -331,14 +332,14 @@ class ValueReceiver:
                 delivered |= wanted[0] << index
                 replacing |= wanted[1] << index
         masks = {}
-        for one in self._replica.cursors():
-            name = one.name
+        for cursor in self._replica.cursors():
+            name = cursor.name
             is_shared = name in self._replica.state.shared and self._replica.lists(self._sender)
             at_peer = copy.acknowledged.get(name, b"") if is_shared else b""
             masks[name] = int.from_bytes(at_peer, "little")
-            if not isinstance(one, GroupCursor):  # retention does not wait for a group
+            if not isinstance(cursor, GroupCursor):  # retention does not wait for a group
                 masks[name] |= delivered
-            if isinstance(one, GroupCursor) or one.reads_compacted:
+            if isinstance(cursor, GroupCursor) or cursor.reads_compacted:
                 masks[name] &= ~replacing  # its consumer still has the replaced value
         is_whole = taken == full_mask(header.count)
         appends = []
@@ -354,8 +355,7 @@ class ValueReceiver:
         if not self._result.missing:
             await self._keep_values()  # after a truncation
         # A request alone comes to nothing if retention was just deleting the log.
-        while replica.log.compacted_run is None and replica.topic.compactor.is_running:
-            await replica.clock.sleep(replica.limits.heartbeat_s / 8)
+        await replica.topic.compactor.until_first_run()
         await self._check_start()
         self._result.is_compacted = replica.is_compacted
         if begin.before_resize or (earlier is None and not replica.is_compacted):

@@ -10,6 +10,7 @@ from collections import deque
 
 from broker.topic.state.state_records import ConsumersCounted, StateRecord
 from broker.topic.subscriptions.host import HelperHost
+from magnetar.concurrency.waiters import Waiters
 
 
 class ExpectedConsumers:
@@ -19,6 +20,7 @@ class ExpectedConsumers:
         self._stored = ConsumersCounted(subscription.name, subscription.kind, 0)
         self._storing: asyncio.Handle | None = None
         self._closed = False
+        self._settled = Waiters()
 
     def __len__(self) -> int:
         return len(self._timers)
@@ -49,7 +51,13 @@ class ExpectedConsumers:
         """
         if self._timers:
             self._timers.popleft().cancel()
+            self._settled.wake()
         self.store_soon()
+
+    async def until_none(self) -> None:
+        """Wait until no consumer is expected to reconnect."""
+        while self._timers:
+            await self._settled.wait()
 
     def store_soon(self) -> None:
         """Schedule a write of the consumer count. Call this after a consumer has joined or left."""
@@ -65,6 +73,7 @@ class ExpectedConsumers:
             self._storing.cancel()
         while self._timers:
             self._timers.pop().cancel()
+        self._settled.wake()
 
     def _store(self) -> None:
         self._storing = None

@@ -62,7 +62,7 @@ class FilterRollout:
     @property
     def is_under_way(self) -> bool:
         """Whether any consumer lacks a part of what the subscription's filter matches."""
-        return self.switching is not None or any(one != self._stored for one in self._counts)
+        return self.switching is not None or any(wanted != self._stored for wanted in self._counts)
 
     def has_room_for(self, wanted: MessageFilter | None) -> bool:
         """Return whether a consumer with this filter may join those that have another."""
@@ -188,8 +188,7 @@ class FilterRollout:
         """Store the one filter that is left, unless a consumer with another returns in time."""
         subscription = self._subscription
         await self._clock.sleep(subscription.policies.consumer_return_ms / 1000)
-        while self._expected:
-            await self._clock.sleep(self._limits.read_retry_s)
+        await self._expected.until_none()
         async with self._positioning.lock:
             self._narrowing = None
             tags, expression = texts_of(self._widest())

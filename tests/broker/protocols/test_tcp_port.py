@@ -42,3 +42,19 @@ async def test_a_connection_that_arrives_while_the_port_closes_is_closed_too(tur
         with suppress(ConnectionResetError):
             async with asyncio.timeout(10):
                 assert await asyncio.get_running_loop().sock_recv(client, 1) == b""
+
+
+async def test_a_graceful_close_ends_when_the_last_connection_has_left():
+    handler = Handler(Address("127.0.0.1", 0), None)
+    await handler.serve(SimpleNamespace(broker=SimpleNamespace(clock=SystemClock())))
+
+    class Leaving:
+        def close(self):
+            asyncio.get_running_loop().call_soon(handler.connections.discard, self)
+
+    handler.connections.update([Leaving(), Leaving()])
+
+    async with asyncio.timeout(10):
+        await handler.close(600)
+
+    assert not handler.connections

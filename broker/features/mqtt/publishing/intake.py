@@ -51,7 +51,9 @@ class Intake:
         self._on_written = on_written
         self._waiting: deque[_WaitingPublish] = deque()
         self._written: deque[Written] = deque()
-        self._added, self._has_room = Waiters(), Waiters()
+        self._added = Waiters()
+        self.reported = Waiters()
+        """The tasks that wait for a `report`, which may change `has_room` and `is_settled`."""
         self._producer: OwnProducer | None = None
         self._is_stopped = self._is_writing = False
         self._next_sequence_id = self._end_ordinal = self._time_ms = self.pending_bytes = 0
@@ -79,7 +81,7 @@ class Intake:
 
     async def until_room(self) -> None:
         while not self.has_room:
-            await self._has_room.wait()
+            await self.reported.wait()
 
     def stop(self) -> None:
         """Write no further batch."""
@@ -92,19 +94,19 @@ class Intake:
 
     def written_at(self, ordinal: int) -> Written | None:
         """Return the stored batch that begins at this ordinal, unless it has been reported."""
-        for one in self._written:
-            if one.error is None and one.end_ordinal - len(one.messages) == ordinal:
-                return one
+        for batch in self._written:
+            if batch.error is None and batch.end_ordinal - len(batch.messages) == ordinal:
+                return batch
         return None
 
     def report(self, routed_ordinal: int) -> None:
         """Call `on_done`, in order, for the messages whose batches lie before this ordinal."""
         while self._written and self._written[0].end_ordinal <= routed_ordinal:
             _, _, messages, error = self._written.popleft()
-            for one in messages:
-                self.pending_bytes -= one.size_bytes
-                one.on_done(error)
-        self._has_room.wake()
+            for waiting in messages:
+                self.pending_bytes -= waiting.size_bytes
+                waiting.on_done(error)
+        self.reported.wake()
 
     def close_if_idle(self) -> None:
         """Close the producer if no message is pending. The next message opens a new one."""
@@ -121,7 +123,8 @@ class Intake:
             taken, error = take_batch(self._waiting, MAX_BATCH_BYTES, topic_max_bytes), None
             try:
                 await self._store(
-                    [one.message for one in taken], sum([waiting.size_bytes for waiting in taken])
+                    [waiting.message for waiting in taken],
+                    sum([waiting.size_bytes for waiting in taken]),
                 )
             except MagnetarError as failure:  # the batch may have reached the log all the same
                 error, self._end_ordinal = failure, self._host.log.next_ordinal

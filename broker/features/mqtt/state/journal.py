@@ -12,6 +12,7 @@ from broker.features.mqtt.events_pb2 import Connect
 from broker.features.mqtt.state.records import MqttChange, RepeatableChange, records_of
 from broker.features.mqtt.state.session import MqttSession
 from broker.features.mqtt.state.store import MqttStore
+from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import MagnetarError
 
 ACKNOWLEDGEMENT_DELAY_S: Final = 0.05
@@ -78,6 +79,7 @@ class Journal:
         self._at_once: _Outgoing = defaultdict(list)
         self._waiting: deque[list[_Outgoing]] = deque()
         """The events behind each write. The credit of the connections bounds them."""
+        self._written_or_closed = Waiters()
 
     @property
     def is_idle(self) -> bool:
@@ -101,7 +103,8 @@ class Journal:
             self._repeatable += 1
 
     def close(self) -> None:
-        """Cancel the timer for the acknowledgements that wait."""
+        """Cancel the timer for the acknowledgements that wait, and end `last_write`."""
+        self._written_or_closed.wake()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -152,6 +155,13 @@ class Journal:
         self._after_changes[lambda _events: is_durable.set()] = []
         self.commit(always_write=True)
         await is_durable.wait()
+
+    async def last_write(self) -> None:
+        """Wait until the writes begun so far are durable, or until `close` is called."""
+        if self._waiting:
+            wake = self._written_or_closed.wake
+            self._waiting[-1].append(defaultdict(list, {lambda _events: wake(): []}))
+            await self._written_or_closed.wait()
 
     def _write_acknowledgements(self) -> None:
         self._timer = None

@@ -86,6 +86,8 @@ class _Sender:
     producer: AnyProducer
     waiting: deque[tuple[int, Ticket | Tickets]] = field(default_factory=deque)
     arrived: asyncio.Event = field(default_factory=asyncio.Event)
+    has_finished: bool = False
+    """Whether no more sends will arrive."""
 
 
 class _Publisher:
@@ -107,10 +109,9 @@ class _Publisher:
                 await sender.producer.flush()
             elapsed_s = (time.perf_counter_ns() - begun_ns) / 1e9
             for sender, task in zip(self._senders, settling, strict=True):
-                while sender.waiting:
-                    if task.done():
-                        task.result()  # raises the error of a message
-                    await asyncio.sleep(0.001)
+                sender.has_finished = True
+                sender.arrived.set()
+                await task  # raises the error of a message
         finally:
             await _stop(*settling)
         return {
@@ -158,7 +159,7 @@ class _Publisher:
         self._sender = next(self._turns)
 
     async def _settle(self, sender: _Sender) -> None:
-        while True:
+        while sender.waiting or not sender.has_finished:
             await sender.arrived.wait()
             sender.arrived.clear()
             while sender.waiting:
@@ -190,7 +191,7 @@ class _Receiver:
 
     def report(self, latency: bool) -> dict[str, object]:
         elapsed_s = max((self.last_ns - self.first_ns) / 1e9, 1e-9)
-        found: dict[str, object] = {
+        report: dict[str, object] = {
             "messages": self.messages,
             "seconds": round(elapsed_s, 3),
             "messages_per_second": round(self.messages / elapsed_s) if self.messages > 1 else 0,
@@ -199,8 +200,8 @@ class _Receiver:
             else 0.0,
         }
         if latency:
-            found["latency"] = self._latencies.report()
-        return found
+            report["latency"] = self._latencies.report()
+        return report
 
 
 @asynccontextmanager

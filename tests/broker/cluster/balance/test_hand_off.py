@@ -124,6 +124,32 @@ async def test_producers_go_on_while_shared_consumers_finish_their_messages() ->
         assert await (await Subscriber.open(new, shared=True)).receive(1) == [b"b"]
 
 
+@pytest.mark.parametrize("ending", ["acknowledged", "closed", "absence expired"])
+async def test_a_hand_off_goes_on_once_no_message_is_in_flight(ending: str) -> None:
+    async with world() as made:
+        old, _ = await pair(made, settle_s=600)
+        working = await Subscriber.open(old, shared=True)
+        idle = await Subscriber.open(old, shared=True, permits=0)
+        await (await Publisher.open(old)).publish(b"a")
+        await working.receive(1)
+        (subscription,) = (await old.topic()).durable_subscriptions()
+        moving = asyncio.ensure_future(old.broker.balancer.hand_off(TOPIC, "b2"))
+        await eventually(lambda: ConsumerEvent.STANDS_BY in working.events)
+
+        if ending == "acknowledged":
+            await working.acknowledge(*positions_of(working.deliveries))
+        elif ending == "closed":
+            working.session.close()
+        else:
+            idle.session.close()
+            working.session.connection_lost()
+            await settle()
+            subscription.absences.expire_all()
+
+        async with asyncio.timeout(10):
+            await moving
+
+
 async def test_a_consumer_that_never_finishes_neither_blocks_nor_counts_as_failed() -> None:
     async with world() as made:
         old, new = await pair(made, settle_s=0.01)
