@@ -28,7 +28,8 @@ def test_every_mutant_can_be_planted_into_a_copy(tmp_path: Path) -> None:
             path.write_text(text)
 
     # A NameError would make a seed fail, without showing that the simulator finds the defect.
-    command = [sys.executable, "-m", "ruff", "check", "--isolated", "--select=F821", planted]
+    options = "--isolated", "--target-version=py314", "--select=F821"
+    command = [sys.executable, "-m", "ruff", "check", *options, planted]
     checked = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path)
     assert checked.returncode == 0, checked.stdout
 
