@@ -7,8 +7,8 @@ a repair or an operator ends that limbo.
 
 import logging
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, replace
-from typing import Any, Final, override
+from dataclasses import dataclass, replace
+from typing import Final, override
 
 from bookie.checksummed import verified, with_checksum
 from bookie.index import Index
@@ -19,7 +19,8 @@ from bookie.log_record import LogRecord
 from bookie.record import LOG_START, FileId, LogPosition, RecordKind
 from bookie.scan import Damage, FoundRecord, Unreadable
 from magnetar.errors import InvalidFrame, NotSupported
-from metadata.records import RecordReader, encode_record
+from metadata.declarations import Array
+from metadata.records import RecordCodec
 
 UNREAD_NAME: Final = "unread.json"
 
@@ -30,12 +31,12 @@ _log = logging.getLogger(__name__)
 class UnreadPart:
     """The read errors of one start, and what its replay knew."""
 
-    pages: tuple[Unreadable, ...]
+    pages: tuple[Array[Unreadable], ...]
     logs: tuple[FileId, ...]
     """The log files from the first one with an error on."""
-    mark: LogPosition
+    mark: Array[LogPosition]
     keeps_tail: bool
-    reported_mark: LogPosition
+    reported_mark: Array[LogPosition]
     """The reported mark, if the readable log did not reach it."""
     lost_files: tuple[FileId, ...]
     """The files that were missing, unless an unread list of files lacks them too."""
@@ -148,26 +149,26 @@ class UnreadParts:
                 self._replace_limbo(part.ends_limbo, 0)
             elif await self._is_readable(part):
                 second = _SecondPass(self._files, index, part, self._saved, outcome.mark)
-                if (found := await second.run()).unread:
-                    self._obstacles[part.pages] = [x for y in found.unread for x in y.unreadable]
+                if (replayed := await second.run()).unread:
+                    self._obstacles[part.pages] = [x for y in replayed.unread for x in y.unreadable]
                     continue
                 index.flush()  # no later replay would find these records
                 del self._parts[number]
-                state = self._after_reading(state, part, found, second.found_everything())
-                self._files.listed -= set(found.leftovers)
-                outcome.carried[:0] = found.carried
-                outcome.cuts += found.cuts
-                outcome.leftovers += found.leftovers
+                state = self._after_reading(state, part, replayed, second.found_everything())
+                self._files.listed -= set(replayed.leftovers)
+                outcome.carried[:0] = replayed.carried
+                outcome.cuts += replayed.cuts
+                outcome.leftovers += replayed.leftovers
                 # After the carried records, because a crash may keep only the first ones.
                 outcome.carried.append(LogRecord.control(RecordKind.NODE_STATE, state.encode()))
         return state
 
     def _after_reading(
-        self, state: NodeState, part: UnreadPart, found: ReplayOutcome, is_whole: bool
+        self, state: NodeState, part: UnreadPart, outcome: ReplayOutcome, is_whole: bool
     ) -> NodeState:
         files = {pages.file_id for pages in part.pages} - {pages.file_id for pages in self.pages}
         damage = tuple(place for place in state.known_damage if place.file_id not in files)
-        version = max(state.version, found.node_state.version) + 1
+        version = max(state.version, outcome.node_state.version) + 1
         state = replace(state, known_damage=damage, version=version)
         _log.warning("a part of the log can be read again, and its entries are served")
         epoch = state.limbo_epoch
@@ -175,7 +176,7 @@ class UnreadParts:
             self._replace_limbo(part.ends_limbo, 0)
         elif state.in_limbo and part.ends_limbo == epoch and not self._waits_for_parts(epoch):
             _log.warning("the log is whole, so this bookie's limbo has ended")
-            return replace(state.accepted(), limbo_epoch=max(epoch, found.node_state.limbo_epoch))
+            return replace(state.accepted(), limbo_epoch=max(epoch, outcome.node_state.limbo_epoch))
         return state
 
     def _waits_for_parts(self, limbo_epoch: int) -> bool:
@@ -214,7 +215,7 @@ class _SecondPass(LogPass):
         parts: Sequence[UnreadPart],
         mark: LogPosition,
     ) -> None:
-        """`mark` is that of this start's replay, which has seen the part too after a crash."""
+        # `mark` is that of this start's replay, which has seen the part too after a crash.
         mark = max(mark, part.mark) if mark.file_id in part.logs else part.mark
         super().__init__(files, index, ReplayOutcome(mark=mark, reported_mark=part.reported_mark))
         self._part = part
@@ -261,23 +262,18 @@ class _SecondPass(LogPass):
         return self._not_indexed(record)
 
 
+@dataclass(frozen=True, slots=True)
+class _StoredParts:
+    parts: list[UnreadPart]
+
+
+_PARTS: Final = RecordCodec("unread parts", _StoredParts)
+
+
 def encode_parts(parts: Sequence[UnreadPart]) -> bytes:
-    encoded: list[Any] = [asdict(part) for part in parts]
-    return with_checksum(encode_record({"parts": encoded}))
+    return with_checksum(_PARTS.encode(_StoredParts([*parts])))
 
 
 def decode_parts(content: bytes) -> list[UnreadPart]:
-    """Raises InvalidFrame, and NotSupported for a newer format."""
-    return [
-        UnreadPart(
-            pages=tuple(Unreadable(*pages) for pages in part["pages"]),
-            logs=tuple(part["logs"]),
-            mark=LogPosition(*part["mark"]),
-            keeps_tail=part["keeps_tail"],
-            reported_mark=LogPosition(*part["reported_mark"]),
-            lost_files=tuple(part["lost_files"]),
-            limbo_epoch=part["limbo_epoch"],
-            ends_limbo=part["ends_limbo"],
-        )
-        for part in RecordReader("unread parts", verified(content)).items("parts")
-    ]
+    """Decode the file of unread parts. Raises InvalidFrame, and NotSupported for a newer format."""
+    return _PARTS.decode(verified(content)).parts

@@ -13,7 +13,8 @@ The store, in reading order:
 - `open`: opens a store by its URL
 - `cas`: compare-and-set writes that are retried safely if the response is lost
 - `paths`: the path of every node
-- `records`: the versioned JSON format of every value
+- `records`: the versioned JSON format of every value, and the codec of a declared record
+- `declarations`, `json_forms`: how a dataclass declares its JSON, and what is derived from that
 
 Repositories:
 

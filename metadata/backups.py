@@ -2,10 +2,10 @@
 
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from magnetar.errors import (
     AlreadyExists,
@@ -20,7 +20,8 @@ from magnetar.ids import LedgerId
 from metadata import paths
 from metadata.batching import in_batches
 from metadata.cas import MAX_ATTEMPTS, create_settled, delete_settled, put_settled
-from metadata.records import RecordReader, encode_record
+from metadata.declarations import MayBeAbsent
+from metadata.records import RecordCodec, decode_field, encode_record
 from metadata.store import MetadataStore, child_names
 
 MAX_ERROR_CHARACTERS: Final = 2_000
@@ -50,22 +51,22 @@ class BackupProgress:
     or if older backups could not be deleted. A running one has an error while it retries a step.
     """
 
-    backup_id: str
-    broker_id: str
-    location: str
-    started_ms: int
+    backup_id: MayBeAbsent[str]
+    broker_id: MayBeAbsent[str]
+    location: MayBeAbsent[str]
+    started_ms: MayBeAbsent[int]
     state: BackupState = BackupState.READING_METADATA
-    moment_ms: int = 0
-    paused_ms: int = 0
-    ended_ms: int = 0
-    topics: int = 0
-    ledgers: int = 0
-    copied_ledgers: int = 0
-    lost_ledgers: int = 0
-    size_bytes: int = 0
-    uploaded_bytes: int = 0
-    deleted_backups: int = 0
-    error: str = ""
+    moment_ms: MayBeAbsent[int] = 0
+    paused_ms: MayBeAbsent[int] = 0
+    ended_ms: MayBeAbsent[int] = 0
+    topics: MayBeAbsent[int] = 0
+    ledgers: MayBeAbsent[int] = 0
+    copied_ledgers: MayBeAbsent[int] = 0
+    lost_ledgers: MayBeAbsent[int] = 0
+    size_bytes: MayBeAbsent[int] = 0
+    uploaded_bytes: MayBeAbsent[int] = 0
+    deleted_backups: MayBeAbsent[int] = 0
+    error: MayBeAbsent[str] = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,27 +77,9 @@ class BackupsRecord:
     complete: BackupProgress | None = None
 
 
-def encode_backups(record: BackupsRecord) -> bytes:
-    return encode_record(asdict(record))
-
-
-def decode_backups(value: bytes) -> BackupsRecord:
-    """Raises InvalidFrame if the record is malformed, and NotSupported if its format is newer."""
-    reader = RecordReader("backups", value)
-    return BackupsRecord(_progress(reader.take("latest")), _progress(reader.take("complete")))
-
-
-def _progress(part: Any) -> BackupProgress | None:
-    if part is None:
-        return None
-    reader = RecordReader.nested("backup", part)
-    values: dict[str, Any] = {
-        one.name: reader.number(one.name, 0) if one.type is int else reader.text(one.name, "")
-        for one in fields(BackupProgress)
-    }
-    if values["state"] not in [*BackupState]:
-        raise reader.malformed("state")
-    return BackupProgress(**{**values, "state": BackupState(values["state"])})
+_BACKUPS: Final = RecordCodec("backups", BackupsRecord)
+encode_backups: Final = _BACKUPS.encode
+decode_backups: Final = _BACKUPS.decode
 
 
 def _interrupted(record: BackupsRecord) -> BackupsRecord:
@@ -124,13 +107,13 @@ async def is_backup_running(store: MetadataStore) -> bool:
 async def running_backup(store: MetadataStore) -> str:
     """Return the id of the backup for which deletions wait. It is empty if none is running."""
     value = await _value(store, paths.RUNNING_BACKUP)
-    return "" if value is None else RecordReader("running backup", value).text("backup")
+    return "" if value is None else decode_field("running backup", value, "backup", str)
 
 
 async def unfinished_restore(store: MetadataStore) -> str | None:
     """Return the id of the backup whose restore has begun and not ended, or None."""
     value = await _value(store, paths.UNFINISHED_RESTORE)
-    return None if value is None else RecordReader("restore", value).text("backup")
+    return None if value is None else decode_field("restore", value, "backup", str)
 
 
 async def _value(store: MetadataStore, path: str) -> bytes | None:
@@ -168,19 +151,19 @@ class Backups:
 
     async def _write(self, progress: BackupProgress) -> None:
         try:
-            found = await self._store.get(paths.BACKUPS)
+            node = await self._store.get(paths.BACKUPS)
         except NotFound:
-            found = None
-        old = BackupsRecord() if found is None else decode_backups(found.value)
+            node = None
+        old = BackupsRecord() if node is None else decode_backups(node.value)
         if old.latest is not None and old.latest.backup_id != progress.backup_id:
             await self.confirm_lock(progress.backup_id)
             old = _interrupted(old)
         complete = progress if progress.state is BackupState.COMPLETE else old.complete
         value = encode_backups(BackupsRecord(progress, complete))
-        if found is None:
+        if node is None:
             await create_settled(self._store, paths.BACKUPS, value)
         else:
-            await put_settled(self._store, paths.BACKUPS, value, found.version)
+            await put_settled(self._store, paths.BACKUPS, value, node.version)
 
     async def _read(self) -> BackupsRecord:
         value = await _value(self._store, paths.BACKUPS)
@@ -205,10 +188,10 @@ class Backups:
         """
         for _ in range(MAX_ATTEMPTS):
             try:
-                found = await self._store.get(paths.RUNNING_BACKUP)
-                if found.value not in _lock_values(backup_id):
+                lock = await self._store.get(paths.RUNNING_BACKUP)
+                if lock.value not in _lock_values(backup_id):
                     break
-                await self._store.put(paths.RUNNING_BACKUP, found.value, found.version)
+                await self._store.put(paths.RUNNING_BACKUP, lock.value, lock.version)
             except BadVersion:
                 continue  # another task of this backup
             except NotFound:
@@ -236,10 +219,10 @@ class Backups:
                 raise ResourceNotFound(f"no backup{named} is running")
             backup_id = latest.backup_id
             with suppress(BadVersion, NotFound):
-                found = await self._store.get(paths.RUNNING_BACKUP)
-                if found.value in _lock_values(backup_id):
+                lock = await self._store.get(paths.RUNNING_BACKUP)
+                if lock.value in _lock_values(backup_id):
                     value = _lock_value(backup_id, cancelled=True)
-                    await self._store.put(paths.RUNNING_BACKUP, value, found.version)
+                    await self._store.put(paths.RUNNING_BACKUP, value, lock.version)
                     return latest
         raise ConnectionLoss("cannot cancel the backup: too many concurrent writers; try again")
 

@@ -8,16 +8,17 @@ Comparing the metadata with the disk detects a restore from a backup:
 - If the mark in the metadata is older than the mark on disk, the metadata was restored (R19).
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Annotated, Final
 
 from magnetar.errors import AlreadyExists, BadVersion, ConnectionLoss, NotFound
 from magnetar.ids import BookieId
 from metadata import paths
 from metadata.batching import in_batches
 from metadata.cas import MAX_ATTEMPTS, create_settled, put_settled
-from metadata.records import Json, RecordReader, encode_record
+from metadata.declarations import MinusOneIfNone, Sparse, UnknownFields, WrittenIf
+from metadata.records import RecordCodec
 from metadata.store import MetadataStore
 
 
@@ -31,15 +32,15 @@ class BookieMark:
 
     file: int
     offset: int
-    next_ledger: int = 0
-    unknown_fields: Mapping[str, Any] = field(
+    next_ledger: Sparse[int] = 0
+    unknown_fields: UnknownFields = field(
         default_factory=dict, repr=False, hash=False, compare=False
     )
-    address: str = field(default="", compare=False)
+    address: Sparse[str] = field(default="", compare=False)
     """The bookie's address. Operators need it when the registration is gone."""
-    stored_bytes: int = field(default=0, compare=False)
+    stored_bytes: Annotated[int, WrittenIf("address")] = field(default=0, compare=False)
     """The size of the bookie's undeleted entries. It is valid only with an address."""
-    earlier_next_ledger: int | None = field(default=None, compare=False)
+    earlier_next_ledger: Sparse[MinusOneIfNone[int]] = field(default=None, compare=False)
     """What `next_ledger` was `RECENT_IDS_S` earlier, if it was lower."""
 
     @property
@@ -53,34 +54,9 @@ class BookieMark:
         return self.address, self.stored_bytes
 
 
-def encode_mark(mark: BookieMark) -> bytes:
-    fields: dict[str, Json] = {"file": mark.file, "offset": mark.offset}
-    if mark.next_ledger:
-        fields["next_ledger"] = mark.next_ledger
-    if mark.earlier_next_ledger is not None:
-        fields["earlier_next_ledger"] = mark.earlier_next_ledger
-    if mark.address:
-        fields["address"] = mark.address
-        fields["stored_bytes"] = mark.stored_bytes
-    return encode_record(fields, mark.unknown_fields)
-
-
-def decode_mark(value: bytes) -> BookieMark:
-    """Decode a bookie's stored log position.
-
-    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
-    """
-    reader = RecordReader("bookie mark", value)
-    earlier = reader.number("earlier_next_ledger", -1)
-    return BookieMark(
-        reader.number("file"),
-        reader.number("offset"),
-        reader.number("next_ledger", 0),
-        address=reader.text("address", ""),
-        stored_bytes=reader.number("stored_bytes", 0),
-        earlier_next_ledger=None if earlier < 0 else earlier,
-        unknown_fields=reader.rest(),
-    )
+_MARK: Final = RecordCodec("bookie mark", BookieMark)
+encode_mark: Final = _MARK.encode
+decode_mark: Final = _MARK.decode
 
 
 class BookieMarks:

@@ -1,20 +1,21 @@
 """The records of bookies: their registrations, addresses and disk identities (cookies)."""
 
 import builtins
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
-from typing import Any, Final
+from dataclasses import dataclass, field
+from typing import Annotated, Final
 
-from magnetar.errors import AlreadyExists, InvalidFrame, NotFound
+from magnetar.errors import AlreadyExists, NotFound
 from magnetar.ids import NO_ENTRY_ID, BookieId, EntryId, LedgerId
 from magnetar.runtime.network import Address
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
+from metadata.declarations import IfAbsent, Key, MayBeAbsent, Sparse, UnknownFields
 from metadata.directory import Directory
 from metadata.levels import FIRST_LEVEL, LEVEL
-from metadata.records import RecordReader, encode_record
-from metadata.registration import Registrations
+from metadata.records import encode_record
+from metadata.registration import OptionalAddress, RegistrationCodec, Registrations, StoredAddress
 from metadata.store import Cancel, MetadataStore, child_names
 
 ANY_LEDGER: Final = LedgerId(-1)
@@ -39,116 +40,34 @@ class BookieRegistration:
     has space to store consumers' acknowledgements.
     """
 
-    bookie_id: BookieId
-    address: Address
-    admin_address: Address | None
-    rack: str = ""
+    bookie_id: Annotated[BookieId, Key("id")]
+    address: StoredAddress
+    admin_address: OptionalAddress
+    rack: MayBeAbsent[str] = ""
     read_only: bool = False
-    incarnation: str = ""
-    level: int = LEVEL
-    read_only_because: str = ""
-    takes_state: bool = False
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
-    limbo: bool = False
+    incarnation: MayBeAbsent[str] = ""
+    level: Annotated[int, IfAbsent(FIRST_LEVEL)] = LEVEL
+    read_only_because: Sparse[str] = ""
+    takes_state: Sparse[bool] = False
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
+    limbo: Sparse[bool] = False
     """Whether the bookie has lost data that has not yet been copied back from other bookies."""
-    free_bytes: int = 0
+    free_bytes: Sparse[int] = 0
     """The approximate free space on the bookie's disk, or 0 if unknown."""
-    total_bytes: int = 0
+    total_bytes: Sparse[int] = 0
     """The size of the bookie's disk, or 0 if unknown."""
-    stalling_turn_ms: int = 0
+    stalling_turn_ms: Sparse[int] = 0
     """The longest turn of the bookie's event loop, while it has many long ones."""
-    lost_after_ms: int = 0
+    lost_after_ms: Sparse[int] = 0
     """How long it waits before it copies the entries of a bookie that is down, or 0 if unknown."""
-    release: str = ""
+    release: Sparse[str] = ""
     """The bookie's version. It is empty for a bookie that is too old."""
-    damage: tuple[BookieDamage, ...] = ()
+    damage: Sparse[tuple[BookieDamage, ...]] = ()
 
 
-def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
-    """Encode a registration that belongs to the given session."""
-    turn_ms, lost_after_ms = registration.stalling_turn_ms, registration.lost_after_ms
-    return encode_record(
-        {
-            "id": registration.bookie_id,
-            "address": str(registration.address),
-            "admin_address": _text_of(registration.admin_address),
-            "rack": registration.rack,
-            "read_only": registration.read_only,
-            "incarnation": registration.incarnation,
-            "session": f"{session_id:x}",
-            "level": registration.level,
-            **({"release": registration.release} if registration.release else {}),
-            **_read_only_fields(registration),
-            **({"limbo": True} if registration.limbo else {}),
-            **({"damage": [*map(asdict, registration.damage)]} if registration.damage else {}),
-            **({"free_bytes": registration.free_bytes} if registration.free_bytes else {}),
-            **({"total_bytes": registration.total_bytes} if registration.total_bytes else {}),
-            **({"stalling_turn_ms": turn_ms} if turn_ms else {}),
-            **({"lost_after_ms": lost_after_ms} if lost_after_ms else {}),
-        },
-        registration.unknown_fields,
-    )
-
-
-def decode_bookie(value: bytes) -> BookieRegistration:
-    """Decode a stored registration.
-
-    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
-    """
-    reader = RecordReader("bookie", value)
-    reader.take("session")
-    return BookieRegistration(
-        bookie_id=BookieId(reader.text("id")),
-        address=address_of(reader.text("address")),
-        admin_address=optional_address_of(reader.text("admin_address", "")),
-        rack=reader.text("rack", ""),
-        read_only=reader.flag("read_only"),
-        incarnation=reader.text("incarnation", ""),
-        level=reader.number("level", FIRST_LEVEL),
-        read_only_because=reader.text("read_only_because", ""),
-        takes_state=reader.flag("takes_state"),
-        limbo=reader.flag("limbo"),
-        damage=tuple(map(_decode_damage, reader.items("damage"))),
-        free_bytes=reader.number("free_bytes", 0),
-        total_bytes=reader.number("total_bytes", 0),
-        stalling_turn_ms=reader.number("stalling_turn_ms", 0),
-        lost_after_ms=reader.number("lost_after_ms", 0),
-        release=reader.text("release", ""),
-        unknown_fields=reader.rest(),
-    )
-
-
-def _decode_damage(fields: Any) -> BookieDamage:
-    reader = RecordReader.nested("damage of a bookie", fields)
-    first, last = EntryId(reader.number("first_entry")), EntryId(reader.number("last_entry"))
-    return BookieDamage(reader.text("cause"), LedgerId(reader.number("ledger_id")), first, last)
-
-
-def _read_only_fields(registration: BookieRegistration) -> dict[str, str | bool]:
-    """Return the registration fields that describe a read-only bookie."""
-    fields: dict[str, str | bool] = {}
-    if registration.read_only_because:
-        fields["read_only_because"] = registration.read_only_because
-    if registration.takes_state:
-        fields["takes_state"] = True
-    return fields
-
-
-def _text_of(address: Address | None) -> str:
-    return "" if address is None else str(address)
-
-
-def address_of(text: str) -> Address:
-    """Parse a stored address. Raises InvalidFrame unless it has the form host:port."""
-    try:
-        return Address.parse(text)
-    except ValueError as error:
-        raise InvalidFrame(f"invalid address in a stored record: {error}") from error
-
-
-def optional_address_of(text: str) -> Address | None:
-    """Parse a stored address, or return None if the text is empty."""
-    return address_of(text) if text else None
+_BOOKIE: Final = RegistrationCodec("bookie", BookieRegistration)
+encode_bookie: Final = _BOOKIE.encode
+decode_bookie: Final = _BOOKIE.decode
 
 
 class BookieRepository:

@@ -3,18 +3,17 @@
 import builtins
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Annotated, Final
 
 from magnetar.errors import NotFound
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
 from metadata import paths
-from metadata.bookies import address_of, optional_address_of
 from metadata.cas import put_settled
+from metadata.declarations import IfAbsent, Key, Sparse, UnknownFields
 from metadata.directory import Directory
 from metadata.levels import FIRST_LEVEL, LEVEL
-from metadata.records import Json, RecordReader, encode_record
-from metadata.registration import Registrations
+from metadata.registration import OptionalAddress, RegistrationCodec, Registrations, StoredAddress
 from metadata.store import Cancel, MetadataStore
 
 GRPC: Final = "grpc"
@@ -42,22 +41,24 @@ class BrokerRegistration:
     Linux boot id.
     """
 
-    broker_id: BrokerId
+    broker_id: Annotated[BrokerId, Key("id")]
     incarnation: str
-    address: Address
-    admin_address: Address | None = None
-    level: int = LEVEL
-    machine: str = ""
-    more_addresses: Mapping[str, Address] = field(default_factory=dict, hash=False)
-    listeners: Mapping[str, Address] = field(default_factory=dict, hash=False, kw_only=True)
+    address: StoredAddress
+    admin_address: OptionalAddress = None
+    level: Annotated[int, IfAbsent(FIRST_LEVEL)] = LEVEL
+    machine: Sparse[str] = ""
+    more_addresses: Sparse[Mapping[str, StoredAddress]] = field(default_factory=dict, hash=False)
+    listeners: Sparse[Mapping[str, StoredAddress]] = field(
+        default_factory=dict, hash=False, kw_only=True
+    )
     """Addresses for the clients of other networks, by listener name."""
-    draining: bool = field(default=False, kw_only=True)
+    draining: Sparse[bool] = field(default=False, kw_only=True)
     """Whether the broker is handing its topics over to other brokers and gets no new topics."""
-    unreachable_bookies: tuple[str, ...] = field(default=(), kw_only=True)
+    unreachable_bookies: Sparse[tuple[str, ...]] = field(default=(), kw_only=True)
     """The registered bookies to which the broker cannot connect."""
-    release: str = field(default="", kw_only=True)
+    release: Sparse[str] = field(default="", kw_only=True)
     """The broker's version. It is empty for a broker that is too old."""
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
 
     @property
     def addresses(self) -> dict[str, Address]:
@@ -91,15 +92,15 @@ class BrokerRegistration:
 
 def broker_at(brokers: Iterable[BrokerRegistration], address: str) -> BrokerRegistration | None:
     """Return the broker that has this plain or TLS gRPC address, if any."""
-    for one in brokers:
-        if address in (str(one.address), str(one.tls_address or one.address)):
-            return one
+    for broker in brokers:
+        if address in (str(broker.address), str(broker.tls_address or broker.address)):
+            return broker
     return None
 
 
 def hand_off_targets(brokers: Iterable[BrokerRegistration]) -> tuple[BrokerRegistration, ...]:
     """Return the brokers to which topics can be handed over."""
-    return tuple(one for one in brokers if not one.draining)
+    return tuple(broker for broker in brokers if not broker.draining)
 
 
 def not_draining(brokers: tuple[BrokerRegistration, ...]) -> tuple[BrokerRegistration, ...]:
@@ -117,57 +118,12 @@ def leader_of(brokers: Iterable[BrokerRegistration]) -> BrokerRegistration | Non
     leader, so no election is needed. When the leader's session ends, its registration disappears
     and the next broker becomes the leader.
     """
-    return min(hand_off_targets(brokers), key=lambda one: one.broker_id, default=None)
+    return min(hand_off_targets(brokers), key=lambda broker: broker.broker_id, default=None)
 
 
-def encode_broker(registration: BrokerRegistration, session_id: int) -> bytes:
-    """Encode a registration that belongs to the given session."""
-    admin_address = registration.admin_address
-    more: Json = {name: str(address) for name, address in registration.more_addresses.items()}
-    listeners: Json = {name: str(address) for name, address in registration.listeners.items()}
-    unreachable: Json = list(registration.unreachable_bookies)
-    return encode_record(
-        {
-            "id": registration.broker_id,
-            "incarnation": registration.incarnation,
-            "address": str(registration.address),
-            "admin_address": "" if admin_address is None else str(admin_address),
-            "session": f"{session_id:x}",
-            **({"draining": True} if registration.draining else {}),
-            **({"unreachable_bookies": unreachable} if unreachable else {}),
-            "level": registration.level,
-            **({"release": registration.release} if registration.release else {}),
-            **({"machine": registration.machine} if registration.machine else {}),
-            **({"more_addresses": more} if more else {}),
-            **({"listeners": listeners} if listeners else {}),
-        },
-        registration.unknown_fields,
-    )
-
-
-def decode_broker(value: bytes) -> BrokerRegistration:
-    """Decode a stored registration.
-
-    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
-    """
-    reader = RecordReader("broker", value)
-    reader.take("session")
-    return BrokerRegistration(
-        broker_id=BrokerId(reader.text("id")),
-        incarnation=reader.text("incarnation"),
-        address=address_of(reader.text("address")),
-        admin_address=optional_address_of(reader.text("admin_address", "")),
-        level=reader.number("level", FIRST_LEVEL),
-        machine=reader.text("machine", ""),
-        more_addresses={
-            name: address_of(text) for name, text in reader.properties("more_addresses")
-        },
-        listeners={name: address_of(text) for name, text in reader.properties("listeners")},
-        draining=reader.flag("draining"),
-        unreachable_bookies=reader.texts("unreachable_bookies"),
-        release=reader.text("release", ""),
-        unknown_fields=reader.rest(),
-    )
+_BROKER: Final = RegistrationCodec("broker", BrokerRegistration)
+encode_broker: Final = _BROKER.encode
+decode_broker: Final = _BROKER.decode
 
 
 class BrokerRepository:

@@ -1,15 +1,16 @@
 """The cluster's id, and the key with which its brokers and bookies authenticate each other."""
 
 import contextlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Annotated, Final
 
 from magnetar.errors import AlreadyExists, InvalidFrame, NotFound
 from magnetar.runtime.clock import Clock
 from metadata import paths
 from metadata.cas import create_settled
-from metadata.records import RecordReader, encode_record
+from metadata.declarations import Converted, NonEmpty, Sparse, UnknownFields
+from metadata.records import RecordCodec
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRecord, NamespaceRepository, TenantRecord, TenantRepository
 
@@ -18,6 +19,19 @@ CLUSTER_KEY_BYTES: Final = 32
 CLUSTER_FORMAT_VERSION: Final = 1
 DEFAULT_TENANT: Final = "public"
 DEFAULT_NAMESPACE: Final = "default"
+
+
+def _parse_key(text: str) -> bytes:
+    try:
+        key = bytes.fromhex(text)
+    except ValueError:
+        raise InvalidFrame("the stored cluster key is not hexadecimal") from None
+    if text and len(key) < CLUSTER_KEY_BYTES:
+        raise InvalidFrame("the stored cluster key is too short")
+    return key
+
+
+type _Key = Annotated[bytes, Converted(str, write=bytes.hex, read=_parse_key)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,12 +43,12 @@ class ClusterRecord:
     """
 
     cluster_id: str
-    cluster_key: bytes = field(repr=False)
+    cluster_key: NonEmpty[_Key] = field(repr=False)
     created_ms: int
     format_version: int = CLUSTER_FORMAT_VERSION
-    next_key: bytes = field(default=b"", repr=False)
-    previous_key: bytes = field(default=b"", repr=False)
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    next_key: Sparse[_Key] = field(default=b"", repr=False)
+    previous_key: Sparse[_Key] = field(default=b"", repr=False)
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
 
 
 class ClusterKeys:
@@ -55,46 +69,9 @@ class ClusterKeys:
         self.accepted = (record.cluster_key, *filter(None, (record.next_key, record.previous_key)))
 
 
-def encode_cluster(record: ClusterRecord) -> bytes:
-    rotating = {"next_key": record.next_key, "previous_key": record.previous_key}
-    return encode_record(
-        {
-            "cluster_id": record.cluster_id,
-            "cluster_key": record.cluster_key.hex(),
-            "created_ms": record.created_ms,
-            "format_version": record.format_version,
-            **{name: key.hex() for name, key in rotating.items() if key},
-        },
-        record.unknown_fields,
-    )
-
-
-def decode_cluster(value: bytes) -> ClusterRecord:
-    """Decode the cluster's record.
-
-    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
-    """
-    reader = RecordReader("cluster", value)
-    next_key, previous_key = reader.text("next_key", ""), reader.text("previous_key", "")
-    return ClusterRecord(
-        cluster_id=reader.text("cluster_id"),
-        cluster_key=_key(reader.text("cluster_key")),
-        created_ms=reader.number("created_ms"),
-        format_version=reader.number("format_version"),
-        next_key=_key(next_key) if next_key else b"",
-        previous_key=_key(previous_key) if previous_key else b"",
-        unknown_fields=reader.rest(),
-    )
-
-
-def _key(text: str) -> bytes:
-    try:
-        key = bytes.fromhex(text)
-    except ValueError:
-        raise InvalidFrame("the stored cluster key is not hexadecimal") from None
-    if len(key) < CLUSTER_KEY_BYTES:
-        raise InvalidFrame("the stored cluster key is too short")
-    return key
+_CLUSTER: Final = RecordCodec("cluster", ClusterRecord)
+encode_cluster: Final = _CLUSTER.encode
+decode_cluster: Final = _CLUSTER.decode
 
 
 async def initialize_cluster(

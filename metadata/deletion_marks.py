@@ -14,7 +14,7 @@ from magnetar.errors import AlreadyExists, BadVersion, ConnectionFailed, NotFoun
 from metadata import paths
 from metadata.cas import create_settled, put_settled
 from metadata.peers import PeerRepository
-from metadata.records import RecordReader, encode_record
+from metadata.records import RecordCodec, decode_record
 from metadata.store import MetadataStore
 
 STAMPS: Final = "shared"
@@ -31,6 +31,9 @@ class DeletionMark(NamedTuple):
 
     created_ms: int = 0
     policies_ms: int = 0
+
+
+_MARK: Final = RecordCodec("deletion mark", DeletionMark)
 
 
 class DeletionMarks:
@@ -74,17 +77,16 @@ class DeletionMarks:
             stored = await self._store.get(path)
         except NotFound:
             return 0
-        return _last_change_ms(RecordReader("policies", stored.value).rest())
+        return _last_change_ms(decode_record("policies", stored.value))
 
     async def _write(self, name: str, created_ms: int, policies_ms: int) -> None:
         path = _path(name)
         for _ in range(ATTEMPTS):
             before, version = await self._read(name)
-            value = encode_record(
-                {
-                    "created_ms": max(before.created_ms, created_ms, 1),
-                    "policies_ms": max(before.policies_ms, policies_ms),
-                }
+            value = _MARK.encode(
+                DeletionMark(
+                    max(before.created_ms, created_ms, 1), max(before.policies_ms, policies_ms)
+                )
             )
             with suppress(AlreadyExists, BadVersion):
                 if version is None:
@@ -99,8 +101,7 @@ class DeletionMarks:
             stored = await self._store.get(_path(name))
         except NotFound:
             return DeletionMark(), None
-        fields = RecordReader("deletion mark", stored.value).rest()
-        return DeletionMark(fields["created_ms"], fields["policies_ms"]), stored.version
+        return _MARK.decode(stored.value), stored.version
 
 
 def _path(name: str) -> str:

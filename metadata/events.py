@@ -4,10 +4,11 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 from magnetar.admin.event_values import ClusterEvent
-from metadata.records import Json, RecordReader, encode_record
+from metadata.declarations import Converted, OpenArray, UnknownFields
+from metadata.records import Json, RecordCodec, encode_record
 
 MAX_EVENTS: Final = 500
 MAX_BYTES: Final = 128 << 10
@@ -38,13 +39,29 @@ class Server(NamedTuple):
     address: str
 
 
+# `ClusterEvent` is a class of the SDK, so it cannot declare that its empty fields are left out.
+_EVENT: Final = RecordCodec("event", ClusterEvent)
+_EMPTY_FIELDS: Final = dict(time_ms=0, former="", address="", reason="", duration_ms=0, last_ms=0)
+
+
+def _fields_of(event: ClusterEvent) -> dict[str, Json]:
+    return {key: value for key, value in _EVENT.to_fields(event).items() if value and key != "text"}
+
+
+def _event_of(fields: dict[str, Any]) -> ClusterEvent:
+    return _EVENT.from_fields({**_EMPTY_FIELDS, **fields, "text": ""})
+
+
+type _StoredEvent = Annotated[ClusterEvent, Converted(dict[str, Any], _fields_of, _event_of)]
+
+
 @dataclass(slots=True)
 class History:
-    events: list[ClusterEvent] = field(default_factory=list)
+    events: list[_StoredEvent] = field(default_factory=list)
     """Oldest first, and without their text."""
-    servers: set[Server] = field(default_factory=set)
+    servers: set[OpenArray[Server]] = field(default_factory=set)
     """The servers that have joined and not left. It keeps a change from being recorded twice."""
-    unknown_fields: dict[str, Any] = field(default_factory=dict)
+    unknown_fields: UnknownFields = field(default_factory=dict)
 
     def add(self, events: Iterable[ClusterEvent]) -> None:
         """Add events, or replace their earlier versions. Then drop those that no longer fit."""
@@ -112,60 +129,6 @@ def describe(event: ClusterEvent) -> str:
     return f"{text}: {event.reason}" if event.reason else text
 
 
-def encode_history(history: History) -> bytes:
-    return encode_record(
-        {
-            "events": [_fields_of(event) for event in history.events],
-            "servers": [[*server] for server in sorted(history.servers)],
-        },
-        history.unknown_fields,
-    )
-
-
-def _fields_of(event: ClusterEvent) -> dict[str, Json]:
-    fields: dict[str, Json] = {
-        "time_ms": event.time_ms,
-        "kind": event.kind,
-        "subject": event.subject,
-        "former": event.former,
-        "address": event.address,
-        "reason": event.reason,
-        "count": event.count,
-        "examples": [*event.examples],
-        "duration_ms": event.duration_ms,
-        "last_ms": event.last_ms,
-    }
-    return {name: value for name, value in fields.items() if value}
-
-
-def decode_history(value: bytes) -> History:
-    """Raises InvalidFrame if the record is malformed, and NotSupported if its format is newer."""
-    reader = RecordReader("history of events", value)
-
-    def server_of(fields: Any) -> Server:
-        match fields:
-            case [str(role), str(name), str(incarnation), str(address), *_]:
-                return Server(role, name, incarnation, address)
-        raise reader.malformed("servers")
-
-    return History(
-        events=[*map(_event_of, reader.items("events"))],
-        servers={*map(server_of, reader.items("servers"))},
-        unknown_fields=reader.rest(),
-    )
-
-
-def _event_of(fields: Any) -> ClusterEvent:
-    reader = RecordReader.nested("event", fields)
-    return ClusterEvent(
-        time_ms=reader.number("time_ms", 0),
-        kind=reader.text("kind"),
-        subject=reader.text("subject"),
-        former=reader.text("former", ""),
-        address=reader.text("address", ""),
-        reason=reader.text("reason", ""),
-        count=reader.number("count"),
-        examples=reader.texts("examples"),
-        duration_ms=reader.number("duration_ms", 0),
-        last_ms=reader.number("last_ms", 0),
-    )
+_HISTORY: Final = RecordCodec("history of events", History)
+encode_history: Final = _HISTORY.encode
+decode_history: Final = _HISTORY.decode

@@ -7,9 +7,10 @@ even if the same backup was restored before. No message has an offset (ordinal) 
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, Final
+from itertools import chain, pairwise
+from typing import Annotated, Final
 
-from metadata.records import Json, RecordReader
+from metadata.declarations import Checked
 
 ORDINALS_PER_MS: Final = 5_000
 """More than a partition can store. Offsets fit into a JavaScript number until the year 2077."""
@@ -25,11 +26,15 @@ def ordinal_after_restore(used_below: int, now_ms: int) -> int:
     return by_clock if by_clock > used_below else used_below + FIXED_GAP
 
 
+def _are_ascending(ranges: tuple[tuple[int, int], ...]) -> bool:
+    return all(low < high for low, high in pairwise(chain([-1], *ranges)))
+
+
 @dataclass(frozen=True, slots=True)
 class Gaps:
     """The ordinals that name no message, as sorted (first, end) pairs that do not touch."""
 
-    ranges: tuple[tuple[int, int], ...] = ()
+    ranges: Annotated[tuple[tuple[int, int], ...], Checked(_are_ascending)] = ()
     restored_below: int = 0
     """The `end` of the restoration that caused the last gap."""
     restored_ms: int = 0
@@ -42,7 +47,7 @@ class Gaps:
     def added(self, first: int, end: int, restored_below: int, now_ms: int) -> Gaps:
         """Return these gaps and another one, which ends after all of them."""
         first = self.end_before(first)
-        earlier = (one for one in self.ranges if one[0] < first)
+        earlier = (gap for gap in self.ranges if gap[0] < first)
         return Gaps((*earlier, (first, end)), restored_below, now_ms)
 
     def skip(self, ordinal: int) -> int:
@@ -76,43 +81,20 @@ class Gaps:
 
     def moved(self, ordinal: int, messages: int) -> int:
         """Return the ordinal that is this many messages later, or earlier if it is negative."""
-        found = self.count(0, ordinal) + messages
+        position = self.count(0, ordinal) + messages
         for first, end in self.ranges:
-            if first <= found:
-                found += end - first
-        return found
+            if first <= position:
+                position += end - first
+        return position
 
     def mask(self, first: int, count: int) -> int:
         """Return a bitmap in which bit i is set if `first + i` is in a gap."""
-        found = 0
+        bits = 0
         for gap_first, gap_end in self.ranges:
             low, high = max(gap_first - first, 0), min(gap_end - first, count)
             if low < high:
-                found |= (1 << high) - (1 << low)
-        return found
+                bits |= (1 << high) - (1 << low)
+        return bits
 
 
 NO_GAPS: Final = Gaps()
-
-
-def encode_gaps(gaps: Gaps) -> Json:
-    return {
-        "ranges": [[first, end] for first, end in gaps.ranges],
-        "restored_below": gaps.restored_below,
-        "restored_ms": gaps.restored_ms,
-    }
-
-
-def decode_gaps(fields: Any) -> Gaps:
-    """Decode the field of a topic's record. Raises InvalidFrame."""
-    if fields is None:
-        return NO_GAPS
-    reader = RecordReader.nested("gaps of a topic", fields)
-    ranges: list[tuple[int, int]] = []
-    for part in reader.items("ranges"):
-        match part:
-            case [int(first), int(end)] if (ranges[-1][1] if ranges else -1) < first < end:
-                ranges.append((first, end))
-            case _:
-                raise reader.malformed("ranges")
-    return Gaps(tuple(ranges), reader.number("restored_below"), reader.number("restored_ms"))

@@ -14,8 +14,9 @@ from magnetar.runtime.clock import Clock
 from metadata import paths
 from metadata.brokers import BrokerDirectory, BrokerRepository
 from metadata.cas import create_settled, put_settled
+from metadata.declarations import NotStored
 from metadata.levels import GONE_S, LEVEL, MINIMUM, SteadyLevel, common_level
-from metadata.records import RecordReader, encode_record
+from metadata.records import RecordCodec, encode_record
 from metadata.store import MetadataStore
 
 RETRY_S: Final = 1.0
@@ -28,11 +29,14 @@ class Hold(NamedTuple):
 
     level: int
     gone_ms: int
-    version: int
+    version: NotStored[int]
 
     def gone_s(self, clock: Clock) -> float:
         """Return the time since that broker stopped."""
         return max(clock.wall_ms() - self.gone_ms, 0) / 1000 if self.gone_ms else 0
+
+
+_HOLD: Final = RecordCodec("held level", Hold)
 
 
 async def read_hold(store: MetadataStore) -> Hold | None:
@@ -40,8 +44,7 @@ async def read_hold(store: MetadataStore) -> Hold | None:
         record = await store.get(paths.HELD_LEVEL)
     except NotFound:
         return None
-    reader = RecordReader("held level", record.value)
-    return Hold(reader.number("level"), reader.number("gone_ms"), record.version)
+    return _HOLD.decode(record.value, version=record.version)
 
 
 async def has_level_started(store: MetadataStore, clock: Clock) -> bool:
@@ -52,7 +55,7 @@ async def has_level_started(store: MetadataStore, clock: Clock) -> bool:
     if LEVEL == MINIMUM:
         return False
     brokers, hold = await BrokerRepository(store).list(), await read_hold(store)
-    if any(one.level < LEVEL for one in brokers):
+    if any(broker.level < LEVEL for broker in brokers):
         return False
     return bool(brokers) if hold is None or hold.level < MINIMUM else hold.gone_s(clock) >= GONE_S
 
@@ -71,12 +74,12 @@ class HeldLevel:
         "Recently" means within the last `GONE_S` seconds, according to the metadata. In that case
         `level` is limited to the old broker's format version. Raises MetadataError.
         """
-        found = await read_hold(self._store)
+        hold = await read_hold(self._store)
         # A lower hold has ended, or a full stop has made it void. See `metadata.minimum_level`.
-        if found is not None and found.level >= MINIMUM:
-            self._old_broker_runs = not found.gone_ms
-            if (gone_s := found.gone_s(self._clock)) < GONE_S:
-                level.hold(found.level, gone_s)
+        if hold is not None and hold.level >= MINIMUM:
+            self._old_broker_runs = not hold.gone_ms
+            if (gone_s := hold.gone_s(self._clock)) < GONE_S:
+                level.hold(hold.level, gone_s)
 
     async def run(self) -> None:
         """Keep the metadata's record of old-release brokers up to date, until cancelled.
@@ -103,14 +106,14 @@ class HeldLevel:
         level = common_level(brokers)
         if not brokers or (level < LEVEL) == self._old_broker_runs:
             return
-        found = await read_hold(self._store)
+        hold = await read_hold(self._store)
         if level < LEVEL:
             value = encode_record({"level": level, "gone_ms": 0})
-            if found is None:
+            if hold is None:
                 await create_settled(self._store, paths.HELD_LEVEL, value)
-            elif (found.level, found.gone_ms) != (level, 0):
-                await put_settled(self._store, paths.HELD_LEVEL, value, found.version)
-        elif found is not None and not found.gone_ms:
-            value = encode_record({"level": found.level, "gone_ms": self._clock.wall_ms()})
-            await put_settled(self._store, paths.HELD_LEVEL, value, found.version)
+            elif (hold.level, hold.gone_ms) != (level, 0):
+                await put_settled(self._store, paths.HELD_LEVEL, value, hold.version)
+        elif hold is not None and not hold.gone_ms:
+            value = encode_record({"level": hold.level, "gone_ms": self._clock.wall_ms()})
+            await put_settled(self._store, paths.HELD_LEVEL, value, hold.version)
         self._old_broker_runs = level < LEVEL

@@ -6,12 +6,11 @@ was never resized has no layout and no marks, and all its messages belong to epo
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from magnetar.errors import InvalidFrame
-from metadata.records import Json, RecordReader
+from metadata.declarations import Array, Pairs
 
-Versions = tuple[tuple[str, int], ...]
+Versions = Pairs[int]
 """For each cluster, the version of its latest change of size that this cluster has a mark for."""
 THIS_CLUSTER: Final = ""
 
@@ -67,7 +66,7 @@ class LayoutMark(NamedTuple):
     versions: Versions = ()
 
 
-Marks = tuple[LayoutMark, ...]
+Marks = tuple[Array[LayoutMark], ...]
 """A partition's marks, with ascending epochs and ordinals."""
 NO_MARK: Final = LayoutMark(0, 0)
 
@@ -86,46 +85,3 @@ def marks_from(marks: Marks, first_ordinal: int) -> Marks:
         if end > max(mark.ordinal, first_ordinal)
     )
     return (*used, *marks[-1:])
-
-
-def encode_layout(layout: Layout) -> dict[str, Json]:
-    return {
-        "partitions": layout.partitions,
-        "epoch": layout.epoch,
-        "changing": layout.changing,
-        "changed_ms": layout.changed_ms,
-        "decided_ms": layout.decided_ms,
-        "versions": dict(layout.versions),
-    }
-
-
-def decode_layout(fields: Any) -> Layout | None:
-    """Decode a record's layout field, which is None if it is absent. Raises InvalidFrame."""
-    if fields is None:
-        return None
-    reader = RecordReader.nested("layout", fields)
-    return Layout(
-        reader.number("partitions"),
-        reader.number("epoch"),
-        reader.flag("changing"),
-        reader.number("changed_ms"),
-        reader.number("decided_ms"),
-        _decode_versions(reader.mapping("versions")),
-    )
-
-
-def encode_mark(mark: LayoutMark) -> Json:
-    return [mark.epoch, mark.ordinal, dict(mark.versions)]
-
-
-def decode_mark(part: Any) -> LayoutMark:
-    match part:
-        case [int(epoch), int(ordinal), dict(versions)]:
-            return LayoutMark(epoch, ordinal, _decode_versions(versions))
-    raise InvalidFrame("invalid topic record: an item of `layout_marks` is malformed")
-
-
-def _decode_versions(versions: Mapping[str, Any]) -> Versions:
-    if not all(type(version) is int for version in versions.values()):
-        raise InvalidFrame("invalid topic record: the versions of a layout must be numbers")
-    return tuple(sorted(versions.items()))

@@ -22,14 +22,16 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 from magnetar.errors import AlreadyExists, InvalidFrame, NotEmpty, NotFound
 from magnetar.ids import LedgerId
 from metadata import paths
 from metadata.cas import create_settled, delete_settled
-from metadata.offloads import Offload, decode_offload, encode_offload
-from metadata.records import FORMAT_VERSION, Json, RecordReader, encode_record
+from metadata.declarations import Array, Converted, NonEmpty
+from metadata.json_forms import form_of
+from metadata.offloads import Offload
+from metadata.records import FORMAT_VERSION, Json, RecordCodec
 from metadata.store import MetadataStore, child_names
 
 PAGE_LEDGERS: Final = 500
@@ -72,7 +74,7 @@ class PageName:
     Ledgers in the page with ids below `first_ledger` were trimmed, and are ignored.
     """
 
-    name: str
+    name: NonEmpty[str]
     first_ledger: LedgerId
 
 
@@ -154,44 +156,58 @@ def is_obsolete(name: str, version: int) -> bool:
     return written_for.isdecimal() and int(written_for) <= version
 
 
-def encode_page(ledgers: Iterable[LedgerInfo]) -> bytes:
-    infos = [*ledgers]
-    version = OFFLOAD_FORMAT_VERSION if any(info.offload for info in infos) else FORMAT_VERSION
-    return encode_record({"ledgers": [encode_info(info) for info in infos]}, version=version)
+_OFFLOAD: Final = form_of(Array[Offload])
 
 
-def decode_page(value: bytes) -> tuple[LedgerInfo, ...]:
-    """Decode a stored page.
-
-    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
-    """
-    reader = RecordReader("page of ledgers", value, OFFLOAD_FORMAT_VERSION)
-    return tuple(map(decode_info, reader.items("ledgers")))
-
-
-def encode_info(info: LedgerInfo) -> Json:
-    """Encode a ledger as an array, which saves space in topics with thousands of ledgers."""
-    return [
+def _info_to_array(info: LedgerInfo) -> list[Json]:
+    items: list[Json] = [
         info.ledger_id,
         info.entries,
         info.size_bytes,
         info.first_ordinal,
         info.closed_ms,
         info.last_append_ms,
-        *([] if info.offload is None else [encode_offload(info.offload)]),
     ]
+    if info.offload is not None:
+        items.append(_OFFLOAD.written(info.offload))
+    return items
 
 
-def decode_info(part: Any) -> LedgerInfo:
-    """Decode a ledger from its array. Raises InvalidFrame if it is malformed."""
+def _info_from_array(items: Any) -> LedgerInfo:
     offload = None
-    if isinstance(part, list) and len(part) == 7 and isinstance(part[6], list):
-        part, offload = part[:6], decode_offload(part[6])
-    if not isinstance(part, list) or len(part) < 6 or not all(type(n) is int for n in part):
+    if isinstance(items, list) and len(items) == 7 and isinstance(items[6], list):
+        items, offload = items[:6], _OFFLOAD.read(items[6])
+    if not isinstance(items, list) or len(items) < 6 or {*map(type, items)} != {int}:
         raise InvalidFrame(
-            f"malformed ledger in a stored topic record: expected 6 integers, got {part!r:.100}"
+            f"malformed ledger in a stored topic record: expected 6 integers, got {items!r:.100}"
         )
-    return LedgerInfo(LedgerId(part[0]), *part[1:6], offload=offload)
+    return LedgerInfo(*items[:6], offload=offload)
+
+
+type StoredLedger = Annotated[LedgerInfo, Converted(Any, _info_to_array, _info_from_array)]
+"""A ledger as an array, which saves space in topics with thousands of ledgers.
+
+A seventh item is its offload if that item is an array. Further numbers are ignored.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class _StoredPage:
+    ledgers: tuple[StoredLedger, ...]
+
+
+_PAGE: Final = RecordCodec("page of ledgers", _StoredPage, OFFLOAD_FORMAT_VERSION)
+
+
+def encode_page(ledgers: Iterable[LedgerInfo]) -> bytes:
+    page = _StoredPage(tuple(ledgers))
+    has_offloads = any(info.offload for info in page.ledgers)
+    return _PAGE.encode(page, OFFLOAD_FORMAT_VERSION if has_offloads else FORMAT_VERSION)
+
+
+def decode_page(value: bytes) -> tuple[LedgerInfo, ...]:
+    """Decode a stored page. Raises InvalidFrame, and NotSupported if its format is newer."""
+    return _PAGE.decode(value).ledgers
 
 
 class LedgerPages:
@@ -211,7 +227,7 @@ class LedgerPages:
         pages: list[LedgerPage] = []
         for start in range(0, len(names), AT_ONCE):
             some = names[start : start + AT_ONCE]
-            pages += await asyncio.gather(*(self._read(topic, one) for one in some))
+            pages += await asyncio.gather(*(self._read(topic, page) for page in some))
         return tuple(pages)
 
     async def _read(self, topic: str, named: PageName) -> LedgerPage:

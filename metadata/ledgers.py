@@ -1,12 +1,12 @@
 """Metadata of ledgers: which bookies have which entries, and where a ledger ends."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import partial
-from typing import Any, Final
+from typing import Annotated, Final
 
 from magnetar.errors import (
     AlreadyExists,
@@ -23,8 +23,14 @@ from magnetar.runtime.clock import yield_to_loop
 from metadata import paths
 from metadata.batching import in_batches
 from metadata.cas import create_settled, delete_settled, put_settled
+from metadata.declarations import Key, Pairs, Sparse, UnknownFields
 from metadata.polled_nodes import PolledFolders
-from metadata.records import FORMAT_VERSION, Json, RecordReader, encode_record
+from metadata.records import (
+    FORMAT_VERSION,
+    RecordCodec,
+    decode_field,
+    encode_record,
+)
 from metadata.store import Cancel, MetadataStore, child_names, parent_of
 
 MAX_ALLOCATION_ATTEMPTS: Final = 1000
@@ -64,9 +70,9 @@ class Fragment:
     The range starts at `first_entry` and ends where the next fragment starts.
     """
 
-    first_entry: EntryId
+    first_entry: Annotated[EntryId, Key("first")]
     ensemble: tuple[BookieId, ...]
-    under_replicated: bool = False
+    under_replicated: Sparse[bool] = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +84,7 @@ class LedgerMetadata:
     too few bookies were available.
     """
 
-    ledger_id: LedgerId
+    ledger_id: Annotated[LedgerId, Key("id")]
     ensemble_size: int
     write_quorum: int
     ack_quorum: int
@@ -89,19 +95,19 @@ class LedgerMetadata:
     wanted_ensemble_size: int = 0
     wanted_write_quorum: int = 0
     created_ms: int = 0
-    properties: tuple[tuple[str, str], ...] = ()
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
-    close_requested: bool = False
+    properties: Pairs[str] = ()
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
+    close_requested: Sparse[bool] = False
     """Whether re-replication has asked the writer to close this ledger and continue in a new ledger
     (R18).
     """
-    creator_session: str = ""
+    creator_session: Annotated[Sparse[str], Key("session")] = ""
     """The hexadecimal id of the metadata session that created the ledger.
 
     Only that session may add the ledger to a topic (R21). The id is empty in records of release
     0.1.0.
     """
-    stripe_entries: int = 1
+    stripe_entries: Sparse[int] = 1
     """The number of consecutive entries that share a write set (R3). It never changes."""
 
     @property
@@ -175,39 +181,14 @@ class LedgerMetadata:
         return InvalidArgument(f"ledger {self.ledger_id} {problem}")
 
 
+_LEDGER: Final = RecordCodec("ledger", LedgerMetadata, LONG_STRIPES_VERSION)
+
+
 def encode_ledger(metadata: LedgerMetadata) -> bytes:
     """Validate and encode a ledger's record. Raises InvalidArgument if it is invalid."""
     metadata.validate()
-    fragments: list[Json] = [_encode_fragment(fragment) for fragment in metadata.fragments]
-    has_long_stripes = metadata.stripe_entries > 1
-    return encode_record(
-        {
-            "id": metadata.ledger_id,
-            "ensemble_size": metadata.ensemble_size,
-            "write_quorum": metadata.write_quorum,
-            "ack_quorum": metadata.ack_quorum,
-            "state": metadata.state.value,
-            "fragments": fragments,
-            "last_entry": metadata.last_entry,
-            "length_bytes": metadata.length_bytes,
-            "wanted_ensemble_size": metadata.wanted_ensemble_size,
-            "wanted_write_quorum": metadata.wanted_write_quorum,
-            "created_ms": metadata.created_ms,
-            "properties": dict(metadata.properties),
-            **({"close_requested": True} if metadata.close_requested else {}),
-            **({"session": metadata.creator_session} if metadata.creator_session else {}),
-            **({"stripe_entries": metadata.stripe_entries} if has_long_stripes else {}),
-        },
-        metadata.unknown_fields,
-        version=LONG_STRIPES_VERSION if has_long_stripes else FORMAT_VERSION,
-    )
-
-
-def _encode_fragment(fragment: Fragment) -> Json:
-    encoded: dict[str, Json] = {"first": fragment.first_entry, "ensemble": [*fragment.ensemble]}
-    if fragment.under_replicated:
-        encoded["under_replicated"] = True
-    return encoded
+    version = LONG_STRIPES_VERSION if metadata.stripe_entries > 1 else FORMAT_VERSION
+    return _LEDGER.encode(metadata, version)
 
 
 def decode_ledger(value: bytes) -> LedgerMetadata:
@@ -215,44 +196,12 @@ def decode_ledger(value: bytes) -> LedgerMetadata:
 
     Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
     """
-    reader = RecordReader("ledger", value, newest=LONG_STRIPES_VERSION)
-    state_text = reader.text("state")
-    try:
-        state = LedgerState(state_text)
-    except ValueError:
-        raise InvalidFrame(f"unknown state {state_text!r} in a stored ledger record") from None
-    metadata = LedgerMetadata(
-        ledger_id=LedgerId(reader.number("id")),
-        ensemble_size=reader.number("ensemble_size"),
-        write_quorum=reader.number("write_quorum"),
-        ack_quorum=reader.number("ack_quorum"),
-        state=state,
-        fragments=tuple(_decode_fragment(part) for part in reader.items("fragments")),
-        last_entry=EntryId(reader.number("last_entry")),
-        length_bytes=reader.number("length_bytes"),
-        wanted_ensemble_size=reader.number("wanted_ensemble_size"),
-        wanted_write_quorum=reader.number("wanted_write_quorum"),
-        created_ms=reader.number("created_ms"),
-        properties=reader.properties(),
-        close_requested=reader.flag("close_requested"),
-        creator_session=reader.text("session", ""),
-        stripe_entries=reader.number("stripe_entries", 1),
-        unknown_fields=reader.rest(),
-    )
+    metadata = _LEDGER.decode(value)
     try:
         metadata.validate()
     except InvalidArgument as error:
         raise InvalidFrame(f"invalid ledger record: {error}") from error
     return metadata
-
-
-def _decode_fragment(part: Any) -> Fragment:
-    reader = RecordReader.nested("ledger fragment", part)
-    return Fragment(
-        EntryId(reader.number("first")),
-        tuple(BookieId(name) for name in reader.texts("ensemble")),
-        reader.flag("under_replicated"),
-    )
 
 
 class LedgerRepository:
@@ -278,10 +227,12 @@ class LedgerRepository:
         try:
             async with self._allocating:
                 while (mine := self._callers[me]) is None:
-                    waiting = [one for one, allocated in self._callers.items() if allocated is None]
-                    for number, one in enumerate(waiting, await self._reserve(len(waiting))):
-                        if one in self._callers:
-                            self._callers[one] = LedgerId(number)
+                    waiting = [
+                        waiter for waiter, allocated in self._callers.items() if allocated is None
+                    ]
+                    for number, waiter in enumerate(waiting, await self._reserve(len(waiting))):
+                        if waiter in self._callers:
+                            self._callers[waiter] = LedgerId(number)
                 return mine
         finally:
             del self._callers[me]
@@ -445,4 +396,4 @@ def _encode_next(ledger_id: int) -> bytes:
 
 
 def _decode_next(value: bytes) -> int:
-    return RecordReader("ledger counter", value).number("next")
+    return decode_field("ledger counter", value, "next", int)

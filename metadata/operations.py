@@ -9,14 +9,16 @@ import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Annotated, Final
 
 from magnetar.errors import NotFound
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
-from metadata.layouts import Layout, decode_layout, encode_layout
-from metadata.records import Json, RecordReader, encode_record
+from metadata.declarations import Key, Sparse
+from metadata.layouts import Layout
+from metadata.records import RecordCodec
 from metadata.store import MetadataStore, child_names
-from metadata.subscriptions import SubscriptionRecord, read_subscription, subscription_fields
+from metadata.subscriptions import SubscriptionRecord
 
 Targets = Mapping[str, int]
 """The positions in one partition to which an operation, such as a seek, applies.
@@ -58,19 +60,19 @@ class Operation:
     topic: str
     topic_created_ms: int
     subscription: str
-    broker_id: str
+    broker_id: Annotated[str, Key("broker")]
     incarnation: str
-    targets: tuple[Targets, ...] | None = None
+    targets: Sparse[tuple[Targets, ...] | None] = None
     """The position to which the operation applies in each partition, such as the destination of a
     seek.
 
     It is None while the broker is still checking the partitions.
     """
-    record: SubscriptionRecord | None = None
+    record: Sparse[SubscriptionRecord | None] = None
     """The subscription that a SUBSCRIBE operation stores."""
-    layout: Layout | None = None
+    layout: Sparse[Layout | None] = None
     """The layout that RESIZE sets, or under which REMOVE_PARTITIONS was decided."""
-    reason: str = ""
+    reason: Sparse[str] = ""
     """Why the leader has made a RESIZE. Whoever finishes it records this as an event."""
 
     @property
@@ -89,51 +91,9 @@ def subscription_key(topic: str, topic_created_ms: int, subscription: str) -> st
     return paths.key_of(topic, str(topic_created_ms), subscription, "")
 
 
-def encode_operation(operation: Operation) -> bytes:
-    fields: dict[str, Json] = {
-        "id": operation.id,
-        "kind": operation.kind.value,
-        "topic": operation.topic,
-        "topic_created_ms": operation.topic_created_ms,
-        "subscription": operation.subscription,
-        "broker": operation.broker_id,
-        "incarnation": operation.incarnation,
-    }
-    if operation.targets is not None:
-        fields["targets"] = [dict(targets) for targets in operation.targets]
-    if operation.record is not None:
-        fields["record"] = subscription_fields(operation.record)
-    if operation.layout is not None:
-        fields["layout"] = encode_layout(operation.layout)
-    if operation.reason:
-        fields["reason"] = operation.reason
-    return encode_record(fields)
-
-
-def decode_operation(value: bytes) -> Operation:
-    """Decode a stored operation.
-
-    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
-    """
-    reader = RecordReader("operation", value)
-    kind, targets, record = reader.text("kind"), reader.take("targets"), reader.take("record")
-    if kind not in set(OperationKind):
-        raise reader.malformed("kind")
-    return Operation(
-        id=reader.text("id"),
-        kind=OperationKind(kind),
-        topic=reader.text("topic"),
-        topic_created_ms=reader.number("topic_created_ms"),
-        subscription=reader.text("subscription"),
-        broker_id=reader.text("broker"),
-        incarnation=reader.text("incarnation"),
-        targets=None if targets is None else tuple(targets),
-        record=None
-        if record is None
-        else read_subscription(RecordReader.nested("subscription", record)),
-        layout=decode_layout(reader.take("layout")),
-        reason=reader.text("reason", ""),
-    )
+_OPERATION: Final = RecordCodec("operation", Operation)
+encode_operation: Final = _OPERATION.encode
+decode_operation: Final = _OPERATION.decode
 
 
 class OperationRepository:
@@ -144,8 +104,8 @@ class OperationRepository:
         return await child_names(self._store, paths.OPERATIONS)
 
     async def find(self, key: str) -> Operation | None:
-        found = await self._get(key)
-        return None if found is None else found[0]
+        stored = await self._get(key)
+        return None if stored is None else stored[0]
 
     async def create(self, operation: Operation) -> None:
         """Store a new operation. Raises AlreadyExists while another operation has the same key."""
@@ -158,23 +118,23 @@ class OperationRepository:
 
         Raises NotFound or BadVersion if another broker has changed the stored operation.
         """
-        found = await self._get(before.key)
-        if found is None or found[0] != before:
+        stored = await self._get(before.key)
+        if stored is None or stored[0] != before:
             raise NotFound(
                 f"another broker took over the {before.kind} operation on {before.topic}"
             )
         await put_settled(
-            self._store, paths.operation(before.key), encode_operation(after), found[1]
+            self._store, paths.operation(before.key), encode_operation(after), stored[1]
         )
 
     async def delete(self, operation: Operation) -> None:
         """Delete the operation's record. Does nothing if the record is gone or another broker has
         taken over the operation.
         """
-        found = await self._get(operation.key)
-        if found is not None and found[0] == operation:
+        stored = await self._get(operation.key)
+        if stored is not None and stored[0] == operation:
             with contextlib.suppress(NotFound):
-                await delete_settled(self._store, paths.operation(operation.key), found[1])
+                await delete_settled(self._store, paths.operation(operation.key), stored[1])
 
     async def _get(self, key: str) -> tuple[Operation, int] | None:
         try:

@@ -3,13 +3,14 @@
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Final
 
 from magnetar.errors import AlreadyExists, BadVersion, ConnectionLoss, NotFound
 from magnetar.ids import LedgerId
 from metadata import paths
 from metadata.cas import MAX_ATTEMPTS, create_settled, put_settled
-from metadata.records import Json, RecordReader, encode_record
+from metadata.declarations import UnknownFields
+from metadata.records import RecordCodec
 from metadata.store import MetadataStore, child_names
 
 PAGE_LEDGERS: Final = 10_000
@@ -29,7 +30,7 @@ class Original:
     taken: tuple[str, ...] = ()
     """The original's generations whose objects the generation `taken_by` has taken over (O6)."""
     taken_by: str = ""
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
 
     @property
     def cluster_id(self) -> str:
@@ -40,28 +41,18 @@ class Original:
         return self.taken if self.taken_by == generation else ()
 
 
-def encode_original(original: Original) -> bytes:
-    fields: dict[str, Json] = {
-        "series": original.series,
-        "moment_ms": original.moment_ms,
-        "pages": original.pages,
-        "taken": [*original.taken],
-        "taken_by": original.taken_by,
-    }
-    return encode_record(fields, original.unknown_fields)
+_ORIGINAL: Final = RecordCodec("original", Original)
+encode_original: Final = _ORIGINAL.encode
+decode_original: Final = _ORIGINAL.decode
 
 
-def decode_original(value: bytes) -> Original:
-    """Raises InvalidFrame if the record is malformed, and NotSupported if its format is newer."""
-    reader = RecordReader("original", value)
-    return Original(
-        series=reader.text("series"),
-        moment_ms=reader.number("moment_ms"),
-        pages=reader.number("pages"),
-        taken=reader.texts("taken"),
-        taken_by=reader.text("taken_by"),
-        unknown_fields=reader.rest(),
-    )
+@dataclass(frozen=True, slots=True)
+class _Page:
+    ids: tuple[int, ...]
+    entries: tuple[int, ...]
+
+
+_PAGE: Final = RecordCodec("restored ledgers", _Page)
 
 
 class OriginalRepository:
@@ -84,18 +75,15 @@ class OriginalRepository:
         await self._put(paths.ORIGINAL, encode_original(Original(series, moment_ms, len(starts))))
         for number, start in enumerate(starts):
             page = ledger_ids[start : start + PAGE_LEDGERS]
-            counts: list[Json] = [entries[ledger_id] for ledger_id in page]
-            await self._put(
-                f"{_PAGES}/{number}", encode_record({"ids": [*page], "entries": counts})
-            )
+            counts = tuple(entries[ledger_id] for ledger_id in page)
+            await self._put(f"{_PAGES}/{number}", _PAGE.encode(_Page(tuple(page), counts)))
 
     async def restored_entries(self, original: Original) -> dict[int, int]:
         """Return the numbers of entries that `write` has recorded."""
         entries: dict[int, int] = {}
         for number in range(original.pages):
-            page = await self._store.get(f"{_PAGES}/{number}")
-            reader = RecordReader("restored ledgers", page.value)
-            entries.update(zip(reader.numbers("ids"), reader.numbers("entries"), strict=True))
+            page = _PAGE.decode((await self._store.get(f"{_PAGES}/{number}")).value)
+            entries.update(zip(page.ids, page.entries, strict=True))
         return entries
 
     async def decide(self, ledger_id: LedgerId) -> None:
@@ -105,20 +93,20 @@ class OriginalRepository:
 
     async def decided(self) -> set[int]:
         """Return the ledgers that were adopted or dropped."""
-        found: set[int] = set()
+        ledger_ids: set[int] = set()
         for bucket in await child_names(self._store, _DECIDED):
-            found.update(map(int, await child_names(self._store, f"{_DECIDED}/{bucket}")))
-        return found
+            ledger_ids.update(map(int, await child_names(self._store, f"{_DECIDED}/{bucket}")))
+        return ledger_ids
 
     async def take_over(self, generations: Sequence[str], own: str) -> None:
         """Let the generation `own` delete the objects of these generations of the original."""
         for _ in range(MAX_ATTEMPTS):
-            found = await self._store.get(paths.ORIGINAL)
-            original = decode_original(found.value)
+            node = await self._store.get(paths.ORIGINAL)
+            original = decode_original(node.value)
             taken = tuple(sorted({*original.taken_over_by(own), *generations}))
             value = encode_original(replace(original, taken=taken, taken_by=own))
             with suppress(BadVersion):
-                await put_settled(self._store, paths.ORIGINAL, value, found.version)
+                await put_settled(self._store, paths.ORIGINAL, value, node.version)
                 return
         raise ConnectionLoss(f"cannot write {paths.ORIGINAL}: too many concurrent writers")
 

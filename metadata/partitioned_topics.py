@@ -12,16 +12,17 @@ index.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Annotated, Final
 
 from magnetar.errors import AlreadyExists, BadVersion, InvalidArgument, NotFound
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
-from metadata.layouts import Layout, decode_layout, encode_layout
+from metadata.declarations import Checked, Pairs, Sparse, UnknownFields
+from metadata.layouts import Layout
 from metadata.ledger_pages import OFFLOAD_FORMAT_VERSION
-from metadata.records import Json, RecordReader, encode_record
+from metadata.records import RecordCodec, decode_record, encode_record
 from metadata.store import Cancel, MetadataStore
 from metadata.topic_nodes import TopicNodes, TopicVersion
 from metadata.topics import TopicRecord, decode_topic, names_in_buckets
@@ -39,16 +40,16 @@ class PartitionedTopicRecord:
     """The record of a partitioned topic. While `deleting` is set, no partition can be created."""
 
     name: str
-    partitions: int
+    partitions: Annotated[int, Checked(lambda count: count >= 1)]
     """The number of partitions that can be read, including those that drain after a shrink."""
     created_ms: int = 0
     deleting: bool = False
-    properties: tuple[tuple[str, str], ...] = ()
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
-    layout: Layout | None = field(default=None, kw_only=True)
-    undeleted_partitions: int = field(default=0, kw_only=True)
+    properties: Pairs[str] = ()
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
+    layout: Sparse[Layout | None] = field(default=None, kw_only=True)
+    undeleted_partitions: Sparse[int] = field(default=0, kw_only=True)
     """The number of empty partitions after the last readable one that may still have a record."""
-    expiring: str = field(default="", kw_only=True)
+    expiring: Sparse[str] = field(default="", kw_only=True)
     """Identifies an attempt to delete the topic as inactive. Loading a partition cancels it."""
 
     @property
@@ -77,21 +78,8 @@ def check_growth(name: str, current: int, partitions: int) -> None:
         )
 
 
-def encode_partitioned_topic(record: PartitionedTopicRecord) -> bytes:
-    fields: dict[str, Json] = {
-        "name": record.name,
-        "partitions": record.partitions,
-        "created_ms": record.created_ms,
-        "deleting": record.deleting,
-        "properties": dict(record.properties),
-    }
-    if record.layout is not None:
-        fields["layout"] = encode_layout(record.layout)
-    if record.undeleted_partitions:
-        fields["undeleted_partitions"] = record.undeleted_partitions
-    if record.expiring:
-        fields["expiring"] = record.expiring
-    return encode_record(fields, record.unknown_fields)
+_PARTITIONED: Final = RecordCodec("topic", PartitionedTopicRecord)
+encode_partitioned_topic: Final = _PARTITIONED.encode
 
 
 def decode_any_topic(value: bytes) -> AnyTopicRecord:
@@ -99,26 +87,10 @@ def decode_any_topic(value: bytes) -> AnyTopicRecord:
 
     Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
     """
-    reader = RecordReader("topic", value, OFFLOAD_FORMAT_VERSION)
-    partitions = reader.take("partitions")
-    if partitions is None:
+    fields = decode_record("topic", value, OFFLOAD_FORMAT_VERSION)
+    if fields.get("partitions") is None:
         return decode_topic(value)
-    if not isinstance(partitions, int) or isinstance(partitions, bool) or partitions < 1:
-        raise reader.malformed("partitions")
-    layout = decode_layout(reader.take("layout"))
-    undeleted = reader.number("undeleted_partitions", 0)
-    expiring = reader.text("expiring", "")
-    return PartitionedTopicRecord(
-        reader.text("name"),
-        partitions,
-        reader.number("created_ms"),
-        reader.flag("deleting"),
-        reader.properties(),
-        reader.rest(),
-        layout=layout,
-        undeleted_partitions=undeleted,
-        expiring=expiring,
-    )
+    return _PARTITIONED.from_fields(fields)
 
 
 class PartitionedTopicRepository:
@@ -217,16 +189,16 @@ class PartitionedTopicRepository:
         """
         folder = paths.partitioned_topics_of(tenant, namespace)
         names = await names_in_buckets(self._store, folder, tenant, namespace)
-        found: dict[str, PartitionedTopicRecord | None] = {}
+        topics: dict[str, PartitionedTopicRecord | None] = {}
         for start in range(0, len(names), READ_AT_ONCE):
             some = names[start : start + READ_AT_ONCE]
             records = await asyncio.gather(*map(self._seen, some))
-            found |= {
+            topics |= {
                 name: record
                 for name, record in zip(some, records, strict=True)
                 if not isinstance(record, TopicRecord)
             }
-        return found
+        return topics
 
     def watch(self, name: str, callback: Callable[[], None]) -> Cancel:
         """Call `callback` after the record changes, and after a reconnect."""

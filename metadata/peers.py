@@ -4,13 +4,14 @@ change.
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from magnetar.cluster_names import DEFAULT_CLUSTER
 from magnetar.errors import NotFound
 from metadata import paths
 from metadata.cas import create_settled, put_settled
-from metadata.records import Json, RecordReader, encode_record
+from metadata.declarations import UnknownFields
+from metadata.records import RecordCodec
 from metadata.store import Cancel, MetadataStore
 
 PEER_FIELDS: Final = (
@@ -36,7 +37,7 @@ class Peer:
     tls_certificate: str = ""
     tls_key: str = ""
     token: str = field(default="", repr=False)
-    unknown: Mapping[str, Json] = field(default_factory=dict, repr=False)
+    unknown: UnknownFields = field(default_factory=dict, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,33 +51,12 @@ class PeersRecord:
     own_name: str = DEFAULT_CLUSTER
     name_fixed: bool = False
     peers: Mapping[str, Peer] = field(default_factory=dict)
-    unknown: Mapping[str, Json] = field(default_factory=dict, repr=False)
+    unknown: UnknownFields = field(default_factory=dict, repr=False)
 
 
-def encode_peers(record: PeersRecord) -> bytes:
-    peers: Json = {
-        name: {**peer.unknown, **{part: getattr(peer, part) for part in PEER_FIELDS}}
-        for name, peer in record.peers.items()
-    }
-    return encode_record(
-        {"own_name": record.own_name, "name_fixed": record.name_fixed, "peers": peers},
-        record.unknown,
-    )
-
-
-def decode_peers(value: bytes) -> PeersRecord:
-    """Decode the record of peers.
-
-    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
-    """
-    reader = RecordReader("peers", value)
-    peers = {name: _peer(fields) for name, fields in reader.mapping("peers").items()}
-    return PeersRecord(reader.text("own_name"), reader.flag("name_fixed"), peers, reader.rest())
-
-
-def _peer(fields: Any) -> Peer:
-    reader = RecordReader.nested("peer", fields)
-    return Peer(**{part: reader.text(part) for part in PEER_FIELDS}, unknown=reader.rest())
+_PEERS: Final = RecordCodec("peers", PeersRecord)
+encode_peers: Final = _PEERS.encode
+decode_peers: Final = _PEERS.decode
 
 
 class PeerRepository:

@@ -1,121 +1,97 @@
-"""Encodes and validates stored records. A record is compact JSON with a format version in the field
-`v`.
+"""The stored records. A record is compact JSON with a format version in the field `v`.
 
 A record in a newer format is refused. In a supported format, unknown fields are kept and written
 back. An older process therefore does not remove fields that a newer process added.
+
+A record is declared once, as a dataclass with the annotations of `metadata.declarations`.
+`RecordCodec` derives its JSON. Whatever reads a record raises InvalidFrame if it is malformed, and
+NotSupported if its format is newer.
 """
 
 import json
 from collections.abc import Mapping
+from functools import cached_property
 from typing import Any, Final
 
 from magnetar.errors import InvalidFrame, NotSupported
+from metadata.json_forms import MalformedField, ObjectPlan, form_of, object_plan
 
 type Json = "bool | int | float | str | list[Json] | dict[str, Json] | None"
 
 FORMAT_VERSION: Final = 1
 
+_to_text: Final = json.JSONEncoder(
+    sort_keys=True, separators=(",", ":"), ensure_ascii=False, check_circular=False
+).encode
 
-def encode_record(
-    fields: Mapping[str, Json],
-    unknown: Mapping[str, Json] | None = None,
-    version: int = FORMAT_VERSION,
-) -> bytes:
+
+def encode_record(fields: Mapping[str, Json], version: int = FORMAT_VERSION) -> bytes:
     """Encode fields as a record. The same fields always give the same bytes."""
-    whole = {**(unknown or {}), **fields, "v": version}
-    return json.dumps(whole, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
+    return _to_text({**fields, "v": version}).encode()
 
 
-class RecordReader:
-    """Reads typed fields from a stored JSON record.
+def decode_record(kind: str, value: bytes, newest: int = FORMAT_VERSION) -> dict[str, Any]:
+    """Return the unchecked fields of a record whose format version is at most `newest`."""
+    try:
+        fields: dict[str, Any] = json.loads(value)
+    except ValueError as error:
+        raise InvalidFrame(f"the stored {kind} record is not JSON: {error}") from error
+    version = fields.pop("v", None) if isinstance(fields, dict) else None
+    if type(version) is not int or version < 1:
+        raise InvalidFrame(f"the stored {kind} record has no format version")
+    if version > newest:
+        raise NotSupported(
+            f"the stored {kind} record has format {version}, but this release reads only up to"
+            f" {newest}; upgrade this process"
+        )
+    return fields
 
-    `newest` is the highest format version that the caller supports. Raises InvalidFrame for
-    malformed data, and NotSupported for a newer format.
+
+def decode_field[T](kind: str, value: bytes, key: str, hint: type[T], absent: Json = None) -> T:
+    """Decode one field of a record. It is required, unless `absent` gives the JSON to assume."""
+    stored = decode_record(kind, value).get(key, absent)
+    hashable_hint: Any = hint
+    try:
+        field: T = form_of(hashable_hint).read(stored)
+    except ValueError:
+        raise malformed(kind, key) from None
+    return field
+
+
+def malformed(kind: str, key: str) -> InvalidFrame:
+    return InvalidFrame(f"field {key!r} of the stored {kind} is missing or malformed")
+
+
+class RecordCodec[T]:
+    """The encoder and decoder of the records that a dataclass or a named tuple declares.
+
+    `kind` names the record in errors, and `newest` is the highest format version that is read.
     """
 
-    def __init__(self, kind: str, value: bytes, newest: int = FORMAT_VERSION) -> None:
+    def __init__(self, kind: str, declared: type[T], newest: int = FORMAT_VERSION) -> None:
         self._kind = kind
+        self._declared: Any = declared
+        self._newest = newest
+
+    @cached_property
+    def _plan(self) -> ObjectPlan:
+        # It is built at the first use, so that imports stay fast.
+        return object_plan(self._declared)
+
+    def encode(self, record: T, version: int = FORMAT_VERSION) -> bytes:
+        fields = self._plan.write(record)
+        fields["v"] = version
+        return _to_text(fields).encode()
+
+    def decode(self, value: bytes, **not_stored: object) -> T:
+        return self.from_fields(decode_record(self._kind, value, self._newest), **not_stored)
+
+    def to_fields(self, record: T) -> dict[str, Json]:
+        return self._plan.write(record)
+
+    def from_fields(self, fields: dict[str, Any], **not_stored: object) -> T:
         try:
-            parsed: Any = json.loads(value)
-        except ValueError as error:
-            raise InvalidFrame(f"the stored {kind} record is not JSON: {error}") from error
-        version = parsed.get("v") if isinstance(parsed, dict) else None
-        if not isinstance(version, int) or isinstance(version, bool) or version < 1:
-            raise InvalidFrame(f"the stored {kind} record has no format version")
-        if version > newest:
-            raise NotSupported(
-                f"the stored {kind} record has format {version}, but this release reads only up to"
-                f" {newest}; upgrade this process"
-            )
-        self._fields: dict[str, Any] = {k: v for k, v in parsed.items() if k != "v"}
-
-    @classmethod
-    def nested(cls, kind: str, fields: Any) -> RecordReader:
-        """Return a reader for an object inside a record. Such an object has no format version."""
-        reader = cls.__new__(cls)
-        reader._kind = kind
-        if not isinstance(fields, dict):
-            raise InvalidFrame(f"the stored {kind} is not an object")
-        reader._fields = dict(fields)
-        return reader
-
-    def take(self, name: str) -> Any:
-        """Remove and return a field of any type, or None if it is absent."""
-        return self._fields.pop(name, None)
-
-    def text(self, name: str, default: str | None = None) -> str:
-        value = self._fields.pop(name, default)
-        if not isinstance(value, str):
-            raise self.malformed(name)
-        return value
-
-    def number(self, name: str, default: int | None = None) -> int:
-        value = self._fields.pop(name, default)
-        if not isinstance(value, int) or isinstance(value, bool):
-            raise self.malformed(name)
-        return value
-
-    def flag(self, name: str, default: bool = False) -> bool:
-        value = self._fields.pop(name, default)
-        if not isinstance(value, bool):
-            raise self.malformed(name)
-        return value
-
-    def items(self, name: str) -> list[Any]:
-        """Remove and return a list field, or an empty list if it is absent."""
-        value = self._fields.pop(name, [])
-        if not isinstance(value, list):
-            raise self.malformed(name)
-        return value
-
-    def texts(self, name: str) -> tuple[str, ...]:
-        values = self.items(name)
-        if not all(isinstance(value, str) for value in values):
-            raise self.malformed(name)
-        return tuple(values)
-
-    def numbers(self, name: str) -> tuple[int, ...]:
-        values = self.items(name)
-        if not all(isinstance(value, int) and not isinstance(value, bool) for value in values):
-            raise self.malformed(name)
-        return tuple(values)
-
-    def mapping(self, name: str) -> dict[str, Any]:
-        value = self._fields.pop(name, {})
-        if not isinstance(value, dict):
-            raise self.malformed(name)
-        return value
-
-    def properties(self, name: str = "properties") -> tuple[tuple[str, str], ...]:
-        """Remove a field that maps strings to strings, and return its pairs sorted by key."""
-        value = self.mapping(name)
-        if not all(isinstance(text, str) for text in value.values()):
-            raise self.malformed(name)
-        return tuple(sorted(value.items()))
-
-    def rest(self) -> dict[str, Any]:
-        """Return the fields that were not read, so that they can be written back unchanged."""
-        return dict(self._fields)
-
-    def malformed(self, name: str) -> InvalidFrame:
-        return InvalidFrame(f"field {name!r} of the stored {self._kind} is missing or malformed")
+            record: T = self._plan.read(fields, not_stored)
+        except MalformedField as error:
+            raise malformed(self._kind, str(error)) from None
+        return record

@@ -7,11 +7,14 @@ belongs to an earlier session and must be replaced.
 
 import asyncio
 from collections.abc import Callable
+from typing import Annotated
 
 from magnetar.errors import AlreadyExists, BadVersion, ConnectionLoss, NotFound
+from magnetar.runtime.network import Address
 from metadata.batching import in_batches
 from metadata.cas import MAX_ATTEMPTS, RETRY_DELAY_S, delete_settled
-from metadata.records import RecordReader
+from metadata.declarations import Converted, IfAbsent
+from metadata.records import RecordCodec, decode_field, decode_record, encode_record
 from metadata.store import Cancel, MetadataStore, child_names
 
 
@@ -89,11 +92,39 @@ class Registrations:
         """Return the values in a folder by encoded name: all in sorted order, or the named ones."""
         if names is None:
             names = await self.names(folder)
-        found = in_batches(lambda name: self.value(f"{folder}/{name}"), names)
-        return {name: value async for name, value in found if value is not None}
+        values = in_batches(lambda name: self.value(f"{folder}/{name}"), names)
+        return {name: value async for name, value in values if value is not None}
 
     def watch(self, path: str, callback: Callable[[], None]) -> Cancel:
         return self._store.watch(path, callback)
+
+
+type StoredAddress = Annotated[Address, Converted(str, write=str, read=Address.parse)]
+type OptionalAddress = Annotated[
+    Address | None,
+    Converted(
+        str,
+        write=lambda address: "" if address is None else str(address),
+        read=lambda text: Address.parse(text) if text else None,
+    ),
+    IfAbsent(None),
+]
+
+
+class RegistrationCodec[T]:
+    """The encoder and decoder of a registration, which also names the session that created it."""
+
+    def __init__(self, kind: str, declared: type[T]) -> None:
+        self._kind = kind
+        self._codec = RecordCodec(kind, declared)
+
+    def encode(self, registration: T, session_id: int) -> bytes:
+        return encode_record(self._codec.to_fields(registration) | {"session": f"{session_id:x}"})
+
+    def decode(self, value: bytes) -> T:
+        fields = decode_record(self._kind, value)
+        fields.pop("session", None)
+        return self._codec.from_fields(fields)
 
 
 def session_of(value: bytes) -> str:
@@ -101,4 +132,4 @@ def session_of(value: bytes) -> str:
 
     Returns "" if the registration contains no session id.
     """
-    return RecordReader("announcement", value).text("session", "")
+    return decode_field("announcement", value, "session", str, "")

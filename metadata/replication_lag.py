@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass
-from typing import Any
+from dataclasses import dataclass
+from typing import Final
 
 from magnetar.errors import NotFound
 from magnetar.ids import BrokerId
 from metadata import paths
-from metadata.records import RecordReader, encode_record
+from metadata.records import RecordCodec
 from metadata.store import MetadataStore, child_names
 
 
@@ -30,43 +30,36 @@ class PeerLag:
 
 def by_peer(lags: Sequence[PeerLag]) -> list[PeerLag]:
     summed = []
-    for peer in sorted({one.peer for one in lags}):
-        parts = sorted((one for one in lags if one.peer == peer), key=lambda one: -one.age_s)
+    for peer in sorted({lag.peer for lag in lags}):
+        parts = sorted((lag for lag in lags if lag.peer == peer), key=lambda lag: -lag.age_s)
         summed.append(
             PeerLag(
                 peer,
-                sum(one.messages for one in parts),
-                sum(one.size_bytes for one in parts),
-                sum(one.acknowledgements for one in parts),
+                sum(lag.messages for lag in parts),
+                sum(lag.size_bytes for lag in parts),
+                sum(lag.acknowledgements for lag in parts),
                 parts[0].age_s,
-                next((one.waiting for one in parts if one.waiting), ""),
+                next((lag.waiting for lag in parts if lag.waiting), ""),
             )
         )
     return summed
 
 
+@dataclass(frozen=True, slots=True)
+class _Report:
+    peers: list[PeerLag]
+
+
+_REPORT: Final = RecordCodec("replication lag", _Report)
+
+
 def encode_lags(lags: Sequence[PeerLag]) -> bytes:
-    return encode_record({"peers": [asdict(one) for one in lags]})
+    return _REPORT.encode(_Report([*lags]))
 
 
 def decode_lags(value: bytes) -> list[PeerLag]:
-    """Decode a broker's report.
-
-    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
-    """
-    return [*map(_lag, RecordReader("replication lag", value).items("peers"))]
-
-
-def _lag(fields: Any) -> PeerLag:
-    reader = RecordReader.nested("lag of a peer", fields)
-    return PeerLag(
-        reader.text("peer"),
-        reader.number("messages"),
-        reader.number("size_bytes"),
-        reader.number("acknowledgements"),
-        reader.number("age_s"),
-        reader.text("waiting"),
-    )
+    """Decode a broker's report. Raises InvalidFrame, or NotSupported if its format is newer."""
+    return _REPORT.decode(value).peers
 
 
 class LagReports:
@@ -87,9 +80,9 @@ class LagReports:
 
     async def read(self) -> list[PeerLag]:
         """Return the backlog for each peer, summed over all brokers."""
-        found: list[PeerLag] = []
+        lags: list[PeerLag] = []
         for name in await child_names(self._store, paths.REPLICATION_LAG):
             with suppress(NotFound):
                 path = paths.replication_lag(BrokerId(paths.decode_name(name)))
-                found += decode_lags((await self._store.get(path)).value)
-        return by_peer(found)
+                lags += decode_lags((await self._store.get(path)).value)
+        return by_peer(lags)

@@ -6,18 +6,18 @@ ids. Bookies then keep the ledgers in that range. New ledgers get ids above the 
 is used twice. An operator later deletes each missing ledger, or assigns it to a topic.
 """
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Annotated, Final
 
 from magnetar.concurrency.shared_calls import SharedCalls
-from magnetar.errors import AlreadyExists, BadVersion, ConnectionLoss, InvalidFrame, NotFound
+from magnetar.errors import AlreadyExists, BadVersion, ConnectionLoss, NotFound
 from magnetar.ids import LedgerId
 from metadata import paths
 from metadata.cas import MAX_ATTEMPTS, create_settled, put_settled
+from metadata.declarations import AsArray, UnknownFields
 from metadata.ledgers import LedgerRepository
 from metadata.levels import FIRST_LEVEL, LEVEL
-from metadata.records import Json, RecordReader, encode_record
+from metadata.records import RecordCodec
 from metadata.store import MetadataStore
 
 IDS_PER_MS: Final = 1_000
@@ -72,8 +72,8 @@ class Restoration:
 class RestorationsRecord:
     """Every restore of the metadata from a backup so far, newest last."""
 
-    restorations: tuple[Restoration, ...] = ()
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    restorations: tuple[Annotated[Restoration, AsArray(is_open=True, sparse_last=True)], ...] = ()
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
 
     @property
     def end(self) -> LedgerId:
@@ -81,7 +81,7 @@ class RestorationsRecord:
 
         Any ledger that lost its record in the restore has a lower id.
         """
-        return max((one.end for one in self.restorations), default=LedgerId(0))
+        return max((restoration.end for restoration in self.restorations), default=LedgerId(0))
 
     @property
     def last_noticed_ms(self) -> int:
@@ -90,29 +90,12 @@ class RestorationsRecord:
 
     def may_lack(self, ledger_id: LedgerId) -> bool:
         """Return whether any restore may have lost the ledger's record."""
-        return any(one.may_lack(ledger_id) for one in self.restorations)
+        return any(restoration.may_lack(ledger_id) for restoration in self.restorations)
 
 
-def encode_restorations(record: RestorationsRecord) -> bytes:
-    parts: list[Json] = [
-        [one.first, one.end, one.noticed_ms, *([one.level] if one.level > FIRST_LEVEL else [])]
-        for one in record.restorations
-    ]
-    return encode_record({"restorations": parts}, record.unknown_fields)
-
-
-def decode_restorations(value: bytes) -> RestorationsRecord:
-    """Decode the record of restorations.
-
-    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
-    """
-    reader = RecordReader("restorations", value)
-    found = []
-    for part in reader.items("restorations"):
-        if not isinstance(part, list) or len(part) < 3 or not all(type(n) is int for n in part):
-            raise InvalidFrame("malformed entry in the stored restorations record")
-        found.append(Restoration(LedgerId(part[0]), LedgerId(part[1]), *part[2:4]))
-    return RestorationsRecord(tuple(found), reader.rest())
+_RESTORATIONS: Final = RecordCodec("restorations", RestorationsRecord)
+encode_restorations: Final = _RESTORATIONS.encode
+decode_restorations: Final = _RESTORATIONS.decode
 
 
 class Restorations:

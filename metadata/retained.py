@@ -2,11 +2,10 @@
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from magnetar.errors import InvalidFrame
 from magnetar.ids import LedgerId
-from metadata.records import Json, RecordReader
+from metadata.declarations import OpenArray
 
 
 class RetainedRun(NamedTuple):
@@ -28,47 +27,22 @@ class RetainedRun(NamedTuple):
 class RetainedLedgers:
     """A topic's runs, oldest first. They have the changes before the ordinal `covered`."""
 
-    runs: tuple[RetainedRun, ...] = ()
+    runs: tuple[OpenArray[RetainedRun], ...] = ()
     covered: int = 0
     unfinished: tuple[LedgerId, ...] = ()
 
     @property
     def ledgers(self) -> tuple[LedgerId, ...]:
-        return (*(one.ledger_id for one in self.runs), *self.unfinished)
+        return (*(run.ledger_id for run in self.runs), *self.unfinished)
 
     def without(self, ledger_ids: Collection[LedgerId]) -> RetainedLedgers:
         return replace(
             self,
-            runs=tuple(one for one in self.runs if one.ledger_id not in ledger_ids),
-            unfinished=tuple(one for one in self.unfinished if one not in ledger_ids),
+            runs=tuple(run for run in self.runs if run.ledger_id not in ledger_ids),
+            unfinished=tuple(
+                ledger_id for ledger_id in self.unfinished if ledger_id not in ledger_ids
+            ),
         )
 
 
 NO_RETAINED: Final = RetainedLedgers()
-
-
-def encode_retained(retained: RetainedLedgers) -> dict[str, Json]:
-    return {
-        "runs": [[*one] for one in retained.runs],
-        "covered": retained.covered,
-        "unfinished": [*retained.unfinished],
-    }
-
-
-def decode_retained(part: Any) -> RetainedLedgers:
-    """Decode the field of a topic's record, which may be missing. Raises InvalidFrame."""
-    if part is None:
-        return NO_RETAINED
-    reader = RecordReader.nested("retained messages", part)
-    return RetainedLedgers(
-        tuple(map(_decode_run, reader.items("runs"))),
-        reader.number("covered"),
-        tuple(map(LedgerId, reader.numbers("unfinished"))),
-    )
-
-
-def _decode_run(part: Any) -> RetainedRun:
-    count = len(RetainedRun._fields)
-    if not isinstance(part, list) or len(part) < count or any(type(n) is not int for n in part):
-        raise InvalidFrame("invalid topic record: a ledger of retained messages is malformed")
-    return RetainedRun._make(part[:count])

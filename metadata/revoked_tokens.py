@@ -2,11 +2,13 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from typing import Final
 
 from magnetar.errors import NotFound
 from metadata import paths
 from metadata.cas import create_settled, put_settled
-from metadata.records import Json, RecordReader, encode_record
+from metadata.declarations import UnknownFields
+from metadata.records import RecordCodec
 from metadata.store import Cancel, MetadataStore
 
 
@@ -19,23 +21,12 @@ class RevokedTokensRecord:
     """
 
     tokens: Mapping[str, int] = field(default_factory=dict)
-    unknown: Mapping[str, Json] = field(default_factory=dict)
+    unknown: UnknownFields = field(default_factory=dict)
 
 
-def encode_revoked_tokens(record: RevokedTokensRecord) -> bytes:
-    return encode_record({"tokens": dict(record.tokens)}, record.unknown)
-
-
-def decode_revoked_tokens(value: bytes) -> RevokedTokensRecord:
-    """Decode the record of revoked tokens.
-
-    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
-    """
-    reader = RecordReader("revoked tokens", value)
-    tokens = reader.mapping("tokens")
-    if not all(isinstance(expires_ms, int) for expires_ms in tokens.values()):
-        raise reader.malformed("tokens")
-    return RevokedTokensRecord(tokens, reader.rest())
+_REVOKED_TOKENS: Final = RecordCodec("revoked tokens", RevokedTokensRecord)
+encode_revoked_tokens: Final = _REVOKED_TOKENS.encode
+decode_revoked_tokens: Final = _REVOKED_TOKENS.decode
 
 
 class RevokedTokenRepository:

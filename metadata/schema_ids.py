@@ -1,16 +1,17 @@
 """The schema ids of Confluent's API. In a namespace, an id never names two different schemas."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Final
 
 from magnetar.errors import AlreadyExists, BadVersion, InvalidArgument, NotFound
 from magnetar.schema_info import SchemaInfo
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
-from metadata.records import Json, RecordReader, encode_record
-from metadata.schemas import MAX_CONFLICTS, Reference, contended, references_of
+from metadata.declarations import Array, Sparse, UnknownFields
+from metadata.records import RecordCodec, decode_field, decode_record, encode_record
+from metadata.schemas import MAX_CONFLICTS, Reference, contended
 from metadata.store import MetadataStore, child_names
 
 MAX_ID: Final = (1 << 31) - 1
@@ -26,37 +27,57 @@ class IdentifiedSchema:
     """The schema for a history, which includes all that it refers to."""
     text: str
     references: tuple[Reference, ...] = ()
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
 
 
 @dataclass(frozen=True, slots=True)
 class NamespaceIds:
     next_id: int = 1
     mode: str = ""
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
 
 
-def encode_identified(one: IdentifiedSchema) -> bytes:
-    fields: dict[str, Json] = {
-        "key": one.key,
-        "type": one.schema.type,
-        "definition": one.schema.definition,
-        "references": [[*reference] for reference in one.references],
-    }
-    if one.text != one.schema.definition:
-        fields["text"] = one.text
-    return encode_record(fields, one.unknown_fields)
+@dataclass(frozen=True, slots=True)
+class _StoredSchema:
+    """The stored form of an `IdentifiedSchema`. `text` is None if it equals the definition."""
+
+    key: str
+    type: str
+    definition: str
+    references: tuple[Array[Reference], ...]
+    unknown_fields: UnknownFields
+    text: Sparse[str | None] = None
+
+
+_SCHEMA: Final = RecordCodec("schema id", _StoredSchema)
+_STATE: Final = RecordCodec("schema ids", NamespaceIds)
+
+
+def encode_identified(identified: IdentifiedSchema) -> bytes:
+    schema = identified.schema
+    return _SCHEMA.encode(
+        _StoredSchema(
+            identified.key,
+            schema.type,
+            schema.definition,
+            identified.references,
+            identified.unknown_fields,
+            None if identified.text == schema.definition else identified.text,
+        )
+    )
 
 
 def decode_identified(value: bytes) -> tuple[str, IdentifiedSchema | None]:
     """Return the key, and the schema unless it was removed."""
-    reader = RecordReader("schema id", value)
-    key = reader.text("key")
-    if not (kind := reader.text("type", "")):
-        return key, None
-    schema = SchemaInfo(kind, reader.text("definition"))
-    text = reader.text("text", schema.definition)
-    return key, IdentifiedSchema(key, schema, text, references_of(reader), reader.rest())
+    fields = decode_record("schema id", value)
+    if fields.get("type", "") == "":
+        return decode_field("schema id", value, "key", str), None
+    stored = _SCHEMA.from_fields(fields)
+    schema = SchemaInfo(stored.type, stored.definition)
+    text = stored.definition if stored.text is None else stored.text
+    return stored.key, IdentifiedSchema(
+        stored.key, schema, text, stored.references, stored.unknown_fields
+    )
 
 
 class SchemaIdRepository:
@@ -80,7 +101,7 @@ class SchemaIdRepository:
     async def find(self, key: str) -> int | None:
         """Return the first id of this content, even if its definition was removed."""
         value = await self._value(paths.schema_key(self._folder, key))
-        return None if value is None else RecordReader("schema key", value).number("id")
+        return None if value is None else decode_field("schema key", value, "id", int)
 
     async def allot(self, schema: IdentifiedSchema, lowest: int) -> int:
         """Return the schema's id. A new one is at least `lowest`."""
@@ -135,9 +156,7 @@ class SchemaIdRepository:
 
     async def _change_state(self, changed: Callable[[NamespaceIds], NamespaceIds]) -> NamespaceIds:
         def encoded(value: bytes | None) -> bytes:
-            state = changed(_decode_state(value))
-            fields: dict[str, Json] = {"next_id": state.next_id, "mode": state.mode}
-            return encode_record(fields, state.unknown_fields)
+            return _STATE.encode(changed(_decode_state(value)))
 
         return _decode_state(await self._change(self._state, encoded))
 
@@ -155,7 +174,4 @@ class SchemaIdRepository:
 
 
 def _decode_state(value: bytes | None) -> NamespaceIds:
-    if value is None:
-        return NamespaceIds()
-    reader = RecordReader("schema ids", value)
-    return NamespaceIds(reader.number("next_id"), reader.text("mode"), reader.rest())
+    return NamespaceIds() if value is None else _STATE.decode(value)

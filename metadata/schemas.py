@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 from magnetar.errors import AlreadyExists, BadVersion, ConnectionLoss, NotFound
 from magnetar.schema_info import SchemaInfo, SchemaVersion
@@ -12,7 +12,13 @@ from magnetar.topic import TopicName
 from metadata import paths
 from metadata.bucket_guards import read_guard
 from metadata.cas import create_settled, delete_settled, put_settled
-from metadata.records import Json, RecordReader, encode_record
+from metadata.declarations import Array, NotStored, Sparse, UnknownFields, WrittenIf
+from metadata.records import (
+    RecordCodec,
+    decode_record,
+    encode_record,
+    malformed,
+)
 from metadata.store import Guard, MetadataStore, child_names, parent_of
 
 BUCKETS_AT_ONCE: Final = 16
@@ -46,84 +52,80 @@ class Registration(NamedTuple):
 class SchemaHistory:
     """The versions of a subject, oldest first."""
 
-    versions: tuple[SchemaVersion, ...] = ()
+    versions: NotStored[tuple[SchemaVersion, ...]] = ()
     next_version: int = 0
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
-    registrations: Mapping[int, Registration] = field(default_factory=dict, hash=False)
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
+    registrations: NotStored[Mapping[int, Registration]] = field(default_factory=dict, hash=False)
     """By version, for those that came through Confluent's API."""
-    removed_end: int = 0
+    removed_end: Sparse[int] = 0
     """Messages may name removed versions below this number, so an import must not take them."""
-    mode: str = ""
-    compatibility: str = ""
+    mode: Sparse[str] = ""
+    compatibility: Sparse[str] = ""
     """Only for a subject that is no topic's, and therefore has no policies."""
 
     @property
     def current(self) -> tuple[SchemaVersion, ...]:
         """The versions that are not deleted."""
-        return tuple(one for one in self.versions if not one.deleted)
+        return tuple(version for version in self.versions if not version.deleted)
 
     def find(self, version: int) -> SchemaVersion | None:
-        return next((one for one in self.versions if one.version == version), None)
+        return next((stored for stored in self.versions if stored.version == version), None)
+
+
+@dataclass(frozen=True, slots=True)
+class _StoredVersion:
+    """An item of the stored `versions`: a version, with its registration if `key` is set."""
+
+    version: int
+    type: str
+    definition: str
+    properties: Mapping[str, str]
+    created_ms: int
+    deleted: bool
+    id: Sparse[int | None] = None
+    key: Sparse[str] = ""
+    references: Annotated[tuple[Array[Reference], ...], WrittenIf("key")] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class _StoredVersions:
+    versions: list[_StoredVersion]
+
+
+_HISTORY: Final = RecordCodec("schema history", SchemaHistory)
+_VERSIONS: Final = RecordCodec("schema history", _StoredVersions)
 
 
 def encode_history(history: SchemaHistory) -> bytes:
-    versions: list[Json] = [
-        {
-            "version": one.version,
-            "type": one.schema.type,
-            "definition": one.schema.definition,
-            "properties": dict(one.schema.properties),
-            "created_ms": one.created_ms,
-            "deleted": one.deleted,
-            **_registration_fields(history.registrations.get(one.version)),
-        }
-        for one in history.versions
+    versions = [
+        _StoredVersion(
+            version.version,
+            version.schema.type,
+            version.schema.definition,
+            version.schema.properties,
+            version.created_ms,
+            version.deleted,
+            *history.registrations.get(version.version, ()),
+        )
+        for version in history.versions
     ]
-    fields: dict[str, Json] = {"versions": versions, "next_version": history.next_version}
-    for name in ("removed_end", "mode", "compatibility"):
-        if value := getattr(history, name):
-            fields[name] = value
-    return encode_record(fields, history.unknown_fields)
-
-
-def _registration_fields(one: Registration | None) -> dict[str, Json]:
-    if one is None:
-        return {}
-    references: list[Json] = [[*reference] for reference in one.references]
-    return {"id": one.schema_id, "key": one.key, "references": references}
-
-
-def references_of(reader: RecordReader) -> tuple[Reference, ...]:
-    items = reader.items("references")
-    if not all(isinstance(one, list) and [*map(type, one)] == [str, str, int] for one in items):
-        raise reader.malformed("references")
-    return tuple(Reference(*one) for one in items)
+    return encode_record(
+        _HISTORY.to_fields(history) | _VERSIONS.to_fields(_StoredVersions(versions))
+    )
 
 
 def decode_history(value: bytes) -> SchemaHistory:
-    """Raise InvalidFrame if the record is malformed, and NotSupported if its format is newer."""
-    reader, versions = RecordReader("schema history", value), []
-    registrations = {}
-    for item in reader.items("versions"):
-        one = RecordReader.nested("schema version", item)
-        schema = SchemaInfo(one.text("type"), one.text("definition"), dict(one.properties()))
-        versions.append(
-            SchemaVersion(
-                one.number("version"), schema, one.number("created_ms"), one.flag("deleted")
-            )
-        )
-        if key := one.text("key", ""):
-            registration = Registration(one.number("id"), key, references_of(one))
-            registrations[versions[-1].version] = registration
-    return SchemaHistory(
-        tuple(versions),
-        reader.number("next_version"),
-        registrations=registrations,
-        removed_end=reader.number("removed_end", 0),
-        mode=reader.text("mode", ""),
-        compatibility=reader.text("compatibility", ""),
-        unknown_fields=reader.rest(),
-    )
+    """Decode a subject's record. Raises InvalidFrame, and NotSupported if its format is newer."""
+    fields = decode_record("schema history", value)
+    versions, registrations = [], {}
+    for stored in _VERSIONS.from_fields({"versions": fields.pop("versions", [])}).versions:
+        schema = SchemaInfo(stored.type, stored.definition, stored.properties)
+        versions.append(SchemaVersion(stored.version, schema, stored.created_ms, stored.deleted))
+        if stored.key:
+            if stored.id is None:
+                raise malformed("schema history", "versions.id")
+            registrations[stored.version] = Registration(stored.id, stored.key, stored.references)
+    return _HISTORY.from_fields(fields, versions=tuple(versions), registrations=registrations)
 
 
 class SchemaRepository:
@@ -147,9 +149,9 @@ class SchemaRepository:
         folder = paths.subjects_of(tenant, namespace)
         buckets, names = await child_names(self._store, folder), list[str]()
         for start in range(0, len(buckets), BUCKETS_AT_ONCE):
-            some = (f"{folder}/{one}" for one in buckets[start : start + BUCKETS_AT_ONCE])
-            for found in await asyncio.gather(*(child_names(self._store, x) for x in some)):
-                names += found
+            some = (f"{folder}/{bucket}" for bucket in buckets[start : start + BUCKETS_AT_ONCE])
+            for keys in await asyncio.gather(*(child_names(self._store, x) for x in some)):
+                names += keys
         return sorted(Subject(tenant, namespace, paths.decode_name(name)) for name in names)
 
     async def count_in_bucket(self, subject: Subject) -> int:

@@ -7,13 +7,14 @@ import builtins
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from magnetar.concurrency.together import all_done
 from magnetar.errors import AlreadyExists, BadVersion, ConnectionLoss, InvalidArgument, NotFound
 from metadata import paths
 from metadata.cas import MAX_ATTEMPTS, create_settled, delete_settled, put_settled
-from metadata.records import RecordReader, encode_record
+from metadata.declarations import NotStored, UnknownFields
+from metadata.records import RecordCodec
 from metadata.store import Cancel, MetadataStore, child_names
 from metadata.subscriptions import delete_folder
 
@@ -27,8 +28,8 @@ NO_TOPIC: Final = -1
 class ShareGroupRecord:
     """A share group, or only its configs, which may precede and outlive it."""
 
-    tenant: str
-    namespace: str
+    tenant: NotStored[str]
+    namespace: NotStored[str]
     name: str
     exists: bool = False
     configs: Mapping[str, str] = field(default_factory=dict)
@@ -37,10 +38,13 @@ class ShareGroupRecord:
 
     It is `NO_TOPIC` if a member has subscribed to a topic that did not exist.
     """
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False)
 
 
 Change = Callable[[ShareGroupRecord], ShareGroupRecord]
+
+
+_GROUP: Final = RecordCodec("share group", ShareGroupRecord)
 
 
 class ShareGroupRepository:
@@ -61,7 +65,8 @@ class ShareGroupRepository:
     async def get_at(self, tenant: str, namespace: str, path: str) -> ShareGroupRecord:
         """Return the record at a path. If none is stored, it is empty and has no name."""
         try:
-            return _decode(tenant, namespace, (await self._store.get(path)).value)
+            node = await self._store.get(path)
+            return _GROUP.decode(node.value, tenant=tenant, namespace=namespace)
         except NotFound:
             return ShareGroupRecord(tenant, namespace, "")
 
@@ -70,15 +75,15 @@ class ShareGroupRepository:
 
     async def list(self, tenant: str, namespace: str) -> builtins.list[ShareGroupRecord]:
         """Return the records of a namespace, sorted by name."""
-        remaining, found = iter(await self.paths(tenant, namespace)), []
+        remaining, groups = iter(await self.paths(tenant, namespace)), []
 
         async def read() -> None:
             for path in remaining:
                 if (record := await self.get_at(tenant, namespace, path)).name:
-                    found.append(record)
+                    groups.append(record)
 
         await all_done(read() for _ in range(CONCURRENT_READS))
-        return sorted(found, key=lambda one: one.name)
+        return sorted(groups, key=lambda group: group.name)
 
     async def change(
         self, tenant: str, namespace: str, name: str, change: Change
@@ -95,9 +100,9 @@ class ShareGroupRepository:
             with suppress(AlreadyExists, BadVersion, NotFound):
                 if version is None:
                     await self._check_count(tenant, namespace)
-                    await create_settled(self._store, path, _encode(record))
+                    await create_settled(self._store, path, _GROUP.encode(record))
                 elif record.exists or record.configs:
-                    await put_settled(self._store, path, _encode(record), version)
+                    await put_settled(self._store, path, _GROUP.encode(record), version)
                 else:
                     await delete_settled(self._store, path, version)
                 return record
@@ -121,22 +126,4 @@ class ShareGroupRepository:
             node = await self._store.get(paths.share_group(tenant, namespace, name))
         except NotFound:
             return ShareGroupRecord(tenant, namespace, name), None
-        return _decode(tenant, namespace, node.value), node.version
-
-
-def _encode(record: ShareGroupRecord) -> bytes:
-    return encode_record(
-        {
-            "name": record.name,
-            "exists": record.exists,
-            "configs": {**record.configs},
-            "topics": {**record.topics},
-        },
-        record.unknown_fields,
-    )
-
-
-def _decode(tenant: str, namespace: str, value: bytes) -> ShareGroupRecord:
-    reader = RecordReader("share group", value)
-    fields = reader.text("name"), reader.flag("exists"), reader.mapping("configs")
-    return ShareGroupRecord(tenant, namespace, *fields, reader.mapping("topics"), reader.rest())
+        return _GROUP.decode(node.value, tenant=tenant, namespace=namespace), node.version

@@ -8,13 +8,14 @@ import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from operator import itemgetter
-from typing import Any, Final
+from typing import Annotated, Final
 
 from magnetar.errors import AlreadyExists, BadVersion, ConnectionLoss, NotEmpty, NotFound
 from metadata import paths
 from metadata.cas import MAX_ATTEMPTS, create_settled, delete_settled, put_settled
+from metadata.declarations import Inline, Key, Sparse, UnknownFields
 from metadata.partitioned_topics import PartitionedTopicRecord
-from metadata.records import Json, RecordReader, encode_record
+from metadata.records import RecordCodec, decode_field, encode_record
 from metadata.store import MetadataStore, child_names
 
 MAX_DELETIONS: Final = 100
@@ -26,7 +27,7 @@ class SubscriptionSettings:
     """The filter and the options that all consumers of a subscription share."""
 
     tags: str = ""
-    expression: str = ""
+    expression: Annotated[str, Key("filter")] = ""
     hold_failed_keys: int = 0
     max_deliveries: int = 0
     dead_letter_topic: str = ""
@@ -47,51 +48,16 @@ class SubscriptionRecord:
     On partitions added later, the subscription starts at the first message.
     """
     type: int
-    settings: SubscriptionSettings
+    settings: Inline[SubscriptionSettings]
     replicated: bool = False
-    created_ms: int = 0
+    created_ms: Sparse[int] = 0
     """The subscription's creation time, which later partitions inherit. 0 means unknown."""
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
 
 
-def subscription_fields(record: SubscriptionRecord) -> dict[str, Json]:
-    """Convert a subscription to the fields of its stored record."""
-    settings = record.settings
-    return {
-        **record.unknown_fields,
-        "name": record.name,
-        "partitions": record.partitions,
-        "type": record.type,
-        "replicated": record.replicated,
-        "tags": settings.tags,
-        "filter": settings.expression,
-        "hold_failed_keys": settings.hold_failed_keys,
-        "max_deliveries": settings.max_deliveries,
-        "dead_letter_topic": settings.dead_letter_topic,
-        "roles": list(settings.roles),
-        **({"created_ms": record.created_ms} if record.created_ms else {}),
-    }
-
-
-def read_subscription(reader: RecordReader) -> SubscriptionRecord:
-    """Read a subscription from its stored fields. Raises InvalidFrame if they are malformed."""
-    settings = SubscriptionSettings(
-        reader.text("tags"),
-        reader.text("filter"),
-        reader.number("hold_failed_keys"),
-        reader.number("max_deliveries"),
-        reader.text("dead_letter_topic"),
-        reader.texts("roles"),
-    )
-    return SubscriptionRecord(
-        name=reader.text("name"),
-        partitions=reader.number("partitions"),
-        type=reader.number("type"),
-        settings=settings,
-        replicated=reader.flag("replicated"),
-        created_ms=reader.number("created_ms", 0),
-        unknown_fields=reader.rest(),
-    )
+_SUBSCRIPTION: Final = RecordCodec("subscription", SubscriptionRecord)
+encode_subscription: Final = _SUBSCRIPTION.encode
+decode_subscription: Final = _SUBSCRIPTION.decode
 
 
 class SubscriptionRepository:
@@ -113,7 +79,7 @@ class SubscriptionRepository:
             value = (await self._store.get(f"{_folder(topic)}/{key}")).value
         except NotFound:
             return None
-        return read_subscription(RecordReader("subscription", value))
+        return decode_subscription(value)
 
     async def put(self, topic: PartitionedTopicRecord, record: SubscriptionRecord) -> None:
         """Create or replace a subscription's record.
@@ -122,7 +88,7 @@ class SubscriptionRepository:
         `OperationRepository.create`.
         """
         path = f"{_folder(topic)}/{paths.key_of(record.name)}"
-        value = encode_record(subscription_fields(record))
+        value = encode_subscription(record)
         try:
             await create_settled(self._store, path, value)
         except AlreadyExists:
@@ -141,8 +107,10 @@ class SubscriptionRepository:
         """Record the deletion of a replicated subscription. Only the newest deletions are kept."""
         path = f"{_folder(topic)}/{_DELETED}"
         for _ in range(MAX_ATTEMPTS):
-            found, version = await self._read_deletions(topic)
-            newest = sorted({**found, name: time_ms}.items(), key=itemgetter(1))[-MAX_DELETIONS:]
+            deletions, version = await self._read_deletions(topic)
+            newest = sorted({**deletions, name: time_ms}.items(), key=itemgetter(1))[
+                -MAX_DELETIONS:
+            ]
             value = encode_record({"deleted_ms": dict(newest)})
             with contextlib.suppress(AlreadyExists, BadVersion):
                 if version is None:
@@ -159,7 +127,10 @@ class SubscriptionRepository:
             node = await self._store.get(f"{_folder(topic)}/{_DELETED}")
         except NotFound:
             return {}, None
-        return RecordReader("deleted subscriptions", node.value).mapping("deleted_ms"), node.version
+        times_ms = decode_field(
+            "deleted subscriptions", node.value, "deleted_ms", dict[str, int], {}
+        )
+        return times_ms, node.version
 
     async def delete_all(self, topic: PartitionedTopicRecord) -> None:
         await delete_folder(self._store, _folder(topic))
@@ -184,7 +155,7 @@ class PatternSubscriptions:
             await create_settled(self._store, path, encode_record({"created_ms": now_ms}))
             return now_ms
         value = (await self._store.get(path)).value
-        return RecordReader("pattern subscription", value).number("created_ms")
+        return decode_field("pattern subscription", value, "created_ms", int)
 
     async def end(self, tenant: str, namespace: str, key: str) -> None:
         with contextlib.suppress(NotFound):
@@ -202,7 +173,7 @@ def subscriptions_in(
     """Return a topic's subscriptions among the nodes of a backup, by path."""
     folder = f"{_folder(topic)}/"
     return {
-        path: read_subscription(RecordReader("subscription", value))
+        path: decode_subscription(value)
         for path, value in nodes.items()
         if path.startswith(folder) and path != folder + _DELETED
     }

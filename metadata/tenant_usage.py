@@ -3,14 +3,15 @@
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Final, NamedTuple
 
 from magnetar.errors import NotFound
 from magnetar.ids import BrokerId
 from metadata import paths
 from metadata.batching import in_batches
+from metadata.declarations import Sparse
 from metadata.polled_nodes import PolledFolders, PolledNodes
-from metadata.records import Json, RecordReader, encode_record
+from metadata.records import RecordCodec
 from metadata.store import MetadataStore
 
 
@@ -26,7 +27,7 @@ class BrokerUsage:
     """
     throttled: tuple[int, ...] = ()
     """The indexes of the rates of which it uses its whole share."""
-    lacks_topics: bool = False
+    lacks_topics: Sparse[bool] = False
     """Whether the sizes of some topics of its inventory are not known yet."""
 
 
@@ -34,35 +35,21 @@ UsageReport = Mapping[str, BrokerUsage]
 """A broker's report, by tenant."""
 
 
+@dataclass(frozen=True, slots=True)
+class _Report:
+    tenants: UsageReport
+
+
+_REPORT: Final = RecordCodec("usage of tenants", _Report)
+
+
 def encode_usage(report: UsageReport) -> bytes:
-    tenants: dict[str, Json] = {
-        tenant: {
-            "storage_bytes": one.storage_bytes,
-            "memory_topics": one.memory_topics,
-            "rates": [*one.rates],
-            "throttled": [*one.throttled],
-            **({"lacks_topics": True} if one.lacks_topics else {}),
-        }
-        for tenant, one in report.items()
-    }
-    return encode_record({"tenants": tenants})
+    return _REPORT.encode(_Report(report))
 
 
 def decode_usage(value: bytes) -> UsageReport:
     """Decode a broker's report. Raises InvalidFrame, or NotSupported if its format is newer."""
-    tenants = RecordReader("usage of tenants", value).mapping("tenants")
-    return {tenant: _usage(fields) for tenant, fields in tenants.items()}
-
-
-def _usage(fields: Any) -> BrokerUsage:
-    reader = RecordReader.nested("usage of a tenant", fields)
-    return BrokerUsage(
-        reader.number("storage_bytes"),
-        reader.number("memory_topics"),
-        reader.numbers("rates"),
-        reader.numbers("throttled"),
-        reader.flag("lacks_topics"),
-    )
+    return _REPORT.decode(value).tenants
 
 
 class _Stored(NamedTuple):

@@ -3,15 +3,18 @@
 import builtins
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Annotated, Any, Final
 
 from magnetar.admin.acl_values import Acl, PatternPermission
-from magnetar.errors import InvalidFrame
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
-from metadata.records import Json, RecordReader, encode_record
+from metadata.declarations import Array, Checked, Pairs, Sparse, UnknownFields
+from metadata.json_forms import form_of
+from metadata.records import RecordCodec
 from metadata.store import ABSENT, Cancel, MetadataStore, child_names
 from metadata.topics import names_in_buckets
+
+type _Limit = Annotated[int, Checked(lambda limit: limit >= 0)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,9 +26,9 @@ class TenantRecord:
     name: str
     admin_roles: tuple[str, ...] = ()
     allowed_clusters: tuple[str, ...] = ()
-    properties: tuple[tuple[str, str], ...] = ()
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
-    limits: Mapping[str, int] = field(default_factory=dict, hash=False)
+    properties: Pairs[str] = ()
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
+    limits: Sparse[Mapping[str, _Limit]] = field(default_factory=dict, hash=False)
     """The limits that are set, by name."""
 
 
@@ -50,18 +53,18 @@ class NamespaceRecord:
     tenant: str
     name: str
     policies: Mapping[str, Any] = field(default_factory=dict, hash=False)
-    grants: tuple[Grant, ...] = ()
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
-    created_ms: int = 0
+    grants: Sparse[tuple[Grant, ...]] = ()
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
+    created_ms: Sparse[int] = 0
     """The namespace's creation time, or 0 if unknown. It distinguishes a recreated namespace from
     its predecessor.
     """
-    acls: tuple[Acl, ...] = ()
-    pattern_permissions: tuple[PatternPermission, ...] = ()
-    description: str = ""
-    tags: tuple[str, ...] = ()
-    properties: tuple[tuple[str, str], ...] = ()
-    period_starts_ms: Mapping[str, int] = field(default_factory=dict, hash=False)
+    acls: Sparse[tuple[Array[Acl], ...]] = ()
+    pattern_permissions: Sparse[tuple[Array[PatternPermission], ...]] = ()
+    description: Sparse[str] = ""
+    tags: Sparse[tuple[str, ...]] = ()
+    properties: Sparse[Pairs[str]] = ()
+    period_starts_ms: Sparse[Mapping[str, int]] = field(default_factory=dict, hash=False)
     """As in `PoliciesRecord`."""
 
 
@@ -70,157 +73,28 @@ class PoliciesRecord:
     """Policies of the cluster or of one topic, by name, as JSON values."""
 
     policies: Mapping[str, Any] = field(default_factory=dict, hash=False)
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
-    period_starts_ms: Mapping[str, int] = field(default_factory=dict, hash=False)
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
+    period_starts_ms: Sparse[Mapping[str, int]] = field(default_factory=dict, hash=False)
     """For each policy that deletes unused things, the earliest start of its period."""
 
 
-def encode_tenant(record: TenantRecord) -> bytes:
-    return encode_record(
-        {
-            "name": record.name,
-            "admin_roles": [*record.admin_roles],
-            "allowed_clusters": [*record.allowed_clusters],
-            "properties": dict(record.properties),
-            **({"limits": {**record.limits}} if record.limits else {}),
-        },
-        record.unknown_fields,
-    )
+_TENANT: Final = RecordCodec("tenant", TenantRecord)
+encode_tenant: Final = _TENANT.encode
+decode_tenant: Final = _TENANT.decode
 
 
-def decode_tenant(value: bytes) -> TenantRecord:
-    """Decode a tenant's record.
-
-    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
-    """
-    reader = RecordReader("tenant", value)
-    limits = reader.mapping("limits")
-    if not all(type(one) is int and one >= 0 for one in limits.values()):
-        raise reader.malformed("limits")
-    return TenantRecord(
-        reader.text("name"),
-        reader.texts("admin_roles"),
-        reader.texts("allowed_clusters"),
-        reader.properties(),
-        reader.rest(),
-        limits,
-    )
+_NAMESPACE: Final = RecordCodec("namespace", NamespaceRecord)
+encode_namespace: Final = _NAMESPACE.encode
+decode_namespace: Final = _NAMESPACE.decode
 
 
-def encode_namespace(record: NamespaceRecord) -> bytes:
-    grants: list[Json] = [
-        {
-            "role": one.role,
-            "actions": [*one.actions],
-            "topic": one.topic,
-            "subscription_prefix": one.subscription_prefix,
-        }
-        for one in record.grants
-    ]
-    patterns: list[Json] = [*map(pattern_fields, record.pattern_permissions)]
-    return encode_record(
-        {
-            "tenant": record.tenant,
-            "name": record.name,
-            "policies": dict(record.policies),
-            **({"grants": grants} if grants else {}),  # release 0.1.0 preserves this field
-            **({"created_ms": record.created_ms} if record.created_ms else {}),
-            **({"acls": [*map(acl_fields, record.acls)]} if record.acls else {}),
-            **({"pattern_permissions": patterns} if patterns else {}),
-            **({"description": record.description} if record.description else {}),
-            **({"tags": [*record.tags]} if record.tags else {}),
-            **({"properties": dict(record.properties)} if record.properties else {}),
-            **_period_starts_field(record),
-        },
-        record.unknown_fields,
-    )
+_POLICIES: Final = RecordCodec("policies", PoliciesRecord)
+encode_policies: Final = _POLICIES.encode
+decode_policies: Final = _POLICIES.decode
 
 
-def decode_namespace(value: bytes) -> NamespaceRecord:
-    """Decode a namespace's record.
-
-    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
-    """
-    reader = RecordReader("namespace", value)
-    created_ms, acls = reader.number("created_ms", 0), tuple(map(_acl, reader.items("acls")))
-    patterns = tuple(map(_pattern_permission, reader.items("pattern_permissions")))
-    description, tags = reader.text("description", ""), reader.texts("tags")
-    return NamespaceRecord(
-        tenant=reader.text("tenant"),
-        name=reader.text("name"),
-        policies=reader.mapping("policies"),
-        grants=tuple(map(_grant, reader.items("grants"))),
-        properties=reader.properties(),
-        period_starts_ms=_period_starts_ms(reader),
-        unknown_fields=reader.rest(),
-        created_ms=created_ms,
-        acls=acls,
-        pattern_permissions=patterns,
-        description=description,
-        tags=tags,
-    )
-
-
-def acl_fields(acl: Acl) -> Json:
-    """Return the stored form of an ACL. It is a list, to keep the namespace's record small."""
-    resource = acl.resource_type, acl.name, acl.pattern_type
-    return [acl.principal, acl.operation, *resource, acl.permission, acl.host]
-
-
-def _acl(fields: Any) -> Acl:
-    if not isinstance(fields, list) or [*map(type, fields)] != [str] * 7:
-        raise InvalidFrame("a stored ACL is not a list of seven strings")
-    return Acl(*fields)
-
-
-def pattern_fields(permission: PatternPermission) -> Json:
-    """Return the stored form of a pattern permission."""
-    return [permission.role, permission.configure, permission.write, permission.read]
-
-
-def _pattern_permission(fields: Any) -> PatternPermission:
-    if not isinstance(fields, list) or [*map(type, fields)] != [str] * 4:
-        raise InvalidFrame("a stored pattern permission is not a list of four strings")
-    return PatternPermission(*fields)
-
-
-def _grant(fields: Any) -> Grant:
-    reader = RecordReader.nested("grant", fields)
-    return Grant(
-        reader.text("role"),
-        reader.texts("actions"),
-        reader.text("topic"),
-        reader.text("subscription_prefix"),
-    )
-
-
-def encode_policies(record: PoliciesRecord) -> bytes:
-    fields: dict[str, Json] = {"policies": dict(record.policies), **_period_starts_field(record)}
-    return encode_record(fields, record.unknown_fields)
-
-
-def decode_policies(value: bytes) -> PoliciesRecord:
-    """Decode a record of policies.
-
-    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
-    """
-    reader = RecordReader("policies", value)
-    return PoliciesRecord(
-        policies=reader.mapping("policies"),
-        period_starts_ms=_period_starts_ms(reader),
-        unknown_fields=reader.rest(),
-    )
-
-
-def _period_starts_field(record: NamespaceRecord | PoliciesRecord) -> dict[str, Json]:
-    return {"period_starts_ms": {**record.period_starts_ms}} if record.period_starts_ms else {}
-
-
-def _period_starts_ms(reader: RecordReader) -> dict[str, int]:
-    times_ms = reader.mapping("period_starts_ms")
-    if any(type(time_ms) is not int for time_ms in times_ms.values()):
-        raise reader.malformed("period_starts_ms")
-    return times_ms
+acl_fields: Final = form_of(Array[Acl]).written
+pattern_fields: Final = form_of(Array[PatternPermission]).written
 
 
 class TenantRepository:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from magnetar.admin.backup_values import TopicRestore
@@ -10,7 +10,7 @@ from magnetar.errors import AlreadyExists, NotFound
 from magnetar.ids import LedgerId
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
-from metadata.records import RecordReader, encode_record
+from metadata.records import RecordCodec
 from metadata.store import Cancel, MetadataStore, child_names
 
 MAX_LEDGERS: Final = 40_000
@@ -28,24 +28,9 @@ class TopicRestoreRecord:
     adds_schemas: bool = False
 
 
-def encode_topic_restore(record: TopicRestoreRecord) -> bytes:
-    return encode_record(asdict(record))
-
-
-def decode_topic_restore(value: bytes) -> TopicRestoreRecord:
-    """Raises InvalidFrame if the record is malformed, and NotSupported if its format is newer."""
-    reader = RecordReader("topic restore", value)
-    nested = RecordReader.nested("progress of a topic restore", reader.take("progress"))
-    readers: dict[object, Callable[[str], Any]] = {int: nested.number, str: nested.text}
-    values: dict[str, Any] = {
-        part.name: readers.get(part.type, nested.texts)(part.name) for part in fields(TopicRestore)
-    }
-    return TopicRestoreRecord(
-        progress=TopicRestore(**values),
-        incarnation=reader.text("incarnation"),
-        added_policies=reader.mapping("added_policies"),
-        adds_schemas=reader.flag("adds_schemas"),
-    )
+_TOPIC_RESTORE: Final = RecordCodec("topic restore", TopicRestoreRecord)
+encode_topic_restore: Final = _TOPIC_RESTORE.encode
+decode_topic_restore: Final = _TOPIC_RESTORE.decode
 
 
 class TopicRestoreRepository:

@@ -4,36 +4,41 @@ import asyncio
 import builtins
 import logging
 from bisect import bisect_left
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from itertools import chain
-from typing import Any, Final
+from typing import Annotated, Final
 
 from magnetar.errors import AlreadyClosed, InvalidArgument, InvalidFrame, MetadataError, NotFound
 from magnetar.ids import BrokerId, LedgerId
 from metadata import paths
-from metadata.activity import HandedOver, decode_handed_over, encode_handed_over
-from metadata.compaction import NOT_COMPACTED, Compaction, decode_compaction, encode_compaction
-from metadata.gaps import NO_GAPS, Gaps, decode_gaps, encode_gaps
-from metadata.layouts import Marks, decode_mark, encode_mark
+from metadata.activity import HandedOver
+from metadata.compaction import NOT_COMPACTED, Compaction
+from metadata.declarations import Array, Key, MayBeAbsent, OpenArray, Pairs, Sparse, UnknownFields
+from metadata.gaps import NO_GAPS, Gaps
+from metadata.layouts import Marks
 from metadata.ledger_pages import (
     OFFLOAD_FORMAT_VERSION,
     PAGE_LEDGERS,
     LedgerPages,
     PageName,
+    StoredLedger,
     cut,
-    decode_info,
-    encode_info,
     is_obsolete,
 )
 from metadata.ledger_pages import LedgerInfo as LedgerInfo
-from metadata.records import FORMAT_VERSION, Json, RecordReader, encode_record
-from metadata.retained import NO_RETAINED, RetainedLedgers, decode_retained, encode_retained
+from metadata.records import (
+    FORMAT_VERSION,
+    RecordCodec,
+    decode_record,
+    malformed,
+)
+from metadata.retained import NO_RETAINED, RetainedLedgers
 from metadata.scheduled_topics import ScheduledTopics
 from metadata.store import Cancel, Guard, KnownVersion, MetadataStore, child_names
 from metadata.topic_nodes import TopicNodes, TopicVersion
-from metadata.unloaded_state import UnloadedState, decode_unloaded, encode_unloaded
+from metadata.unloaded_state import UnloadedState
 
 TOPIC_FORMAT_VERSION: Final = 2
 """The format version of topic records whose oldest ledgers are listed in separate nodes (pages).
@@ -60,7 +65,7 @@ class Owner:
     `epoch` grows with every change of owner.
     """
 
-    broker_id: BrokerId
+    broker_id: Annotated[BrokerId, Key("broker")]
     incarnation: str
     epoch: int
 
@@ -99,52 +104,56 @@ class TopicRecord:
 
     name: str
     owner: Owner | None = None
-    ledgers: tuple[LedgerInfo, ...] = ()
+    ledgers: tuple[StoredLedger, ...] = ()
     state_ledgers: tuple[LedgerId, ...] = ()
     last_ledger_id: LedgerId = NO_LEDGER_ID
     next_ordinal: int = 0
     created_ms: int = 0
-    trimmed_ledgers: int = 0
+    trimmed_ledgers: MayBeAbsent[int] = 0
     terminated: bool = False
-    properties: tuple[tuple[str, str], ...] = ()
-    deleting: bool = False
-    doomed_ledgers: tuple[LedgerId, ...] = ()
-    schedule_ledgers: tuple[LedgerId, ...] = ()
-    schedule_runs: tuple[ScheduleRun, ...] = ()
-    schedule_covered: tuple[int, int] = NOTHING_COVERED
-    schedule_covered_sequence: int = 0
-    pages: tuple[PageName, ...] = ()
+    properties: Pairs[str] = ()
+    deleting: Sparse[bool] = False
+    doomed_ledgers: Sparse[tuple[LedgerId, ...]] = ()
+    schedule_ledgers: Sparse[tuple[LedgerId, ...]] = ()
+    schedule_runs: Sparse[tuple[OpenArray[ScheduleRun], ...]] = ()
+    schedule_covered: Sparse[tuple[int, int]] = NOTHING_COVERED
+    schedule_covered_sequence: Sparse[int] = 0
+    pages: Sparse[tuple[Array[PageName], ...]] = ()
     """References to the separate nodes that list the topic's oldest ledgers.
 
     The tuple is empty if `ledgers` already lists every ledger. `TopicRepository.get` always returns
     such a complete record.
     """
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
-    unloaded: UnloadedState | None = field(default=None, kw_only=True)
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
+    unloaded: Sparse[UnloadedState | None] = field(default=None, kw_only=True)
     """The topic's size and backlogs, if the last owner has unloaded it cleanly."""
-    layout_marks: Marks = field(default=(), kw_only=True)
+    layout_marks: Sparse[Marks] = field(default=(), kw_only=True)
     """In a partition of a resized topic, the ordinals at which the layout epochs begin."""
-    compaction: Compaction = field(default=NOT_COMPACTED, kw_only=True)
-    gaps: Gaps = field(default=NO_GAPS, kw_only=True)
-    keeps_limits: bool = field(default=False, kw_only=True)
-    retained: RetainedLedgers = field(default=NO_RETAINED, kw_only=True)
-    offload_below: int = field(default=0, kw_only=True)
+    compaction: Sparse[Compaction] = field(default=NOT_COMPACTED, kw_only=True)
+    gaps: Sparse[Gaps] = field(default=NO_GAPS, kw_only=True)
+    keeps_limits: Sparse[bool] = field(default=False, kw_only=True)
+    retained: Sparse[RetainedLedgers] = field(default=NO_RETAINED, kw_only=True)
+    offload_below: Sparse[int] = field(default=0, kw_only=True)
     """An operator has asked to offload the ledgers with lower ids. It is 0 once that is done."""
-    handed_over: HandedOver | None = field(default=None, kw_only=True)
+    handed_over: Sparse[HandedOver | None] = field(default=None, kw_only=True)
     """The times of the last uses, from a hand-off until the new owner's next write."""
-    dead_letter_topics: tuple[str, ...] = field(default=(), kw_only=True)
+    dead_letter_topics: Sparse[tuple[str, ...]] = field(default=(), kw_only=True)
     """The full names of the dead-letter topics that its subscriptions name."""
-    own_routing_ms: int = field(default=0, kw_only=True)
+    own_routing_ms: Sparse[int] = field(default=0, kw_only=True)
     """No producer has chosen this partition itself after this time, which may be in the future."""
 
     def ledger(self, ledger_id: int) -> LedgerInfo | None:
         """Return the ledger of the log that has this id, or None."""
         at = bisect_left(self.ledgers, ledger_id, key=lambda info: info.ledger_id)
-        return next((one for one in self.ledgers[at : at + 1] if one.ledger_id == ledger_id), None)
+        return next(
+            (info for info in self.ledgers[at : at + 1] if info.ledger_id == ledger_id), None
+        )
 
     def with_ledger(self, changed: LedgerInfo) -> TopicRecord:
         """Return the record with `changed` in place of the ledger that has its id."""
-        ledgers = (changed if one.ledger_id == changed.ledger_id else one for one in self.ledgers)
+        ledgers = (
+            changed if info.ledger_id == changed.ledger_id else info for info in self.ledgers
+        )
         return replace(self, ledgers=tuple(ledgers))
 
     @property
@@ -180,76 +189,15 @@ class TopicRecord:
         return (*named, *self.state_ledgers, *self.schedule_ledgers, *runs, *self.doomed_ledgers)
 
 
+_TOPIC: Final = RecordCodec("topic", TopicRecord)
+
+
 def encode_topic(record: TopicRecord) -> bytes:
-    owner: Json = None
-    if record.owner is not None:
-        owner = {
-            "broker": record.owner.broker_id,
-            "incarnation": record.owner.incarnation,
-            "epoch": record.owner.epoch,
-        }
-    fields: dict[str, Json] = {
-        "name": record.name,
-        "owner": owner,
-        "ledgers": [encode_info(info) for info in record.ledgers],
-        "state_ledgers": [*record.state_ledgers],
-        "last_ledger_id": record.last_ledger_id,
-        "next_ordinal": record.next_ordinal,
-        "created_ms": record.created_ms,
-        "trimmed_ledgers": record.trimmed_ledgers,
-        "terminated": record.terminated,
-        "properties": dict(record.properties),
-    }
-    if record.deleting:
-        fields["deleting"] = True
-    if record.keeps_limits:
-        fields["keeps_limits"] = True
-    if record.doomed_ledgers:
-        fields["doomed_ledgers"] = [*record.doomed_ledgers]
-    if record.unloaded is not None:
-        fields["unloaded"] = encode_unloaded(record.unloaded)
-    if record.layout_marks:
-        fields["layout_marks"] = [encode_mark(mark) for mark in record.layout_marks]
-    if record.compaction != NOT_COMPACTED:
-        fields["compaction"] = encode_compaction(record.compaction)
-    if record.gaps != NO_GAPS:
-        fields["gaps"] = encode_gaps(record.gaps)
-    if record.retained != NO_RETAINED:
-        fields["retained"] = encode_retained(record.retained)
-    if record.offload_below:
-        fields["offload_below"] = record.offload_below
-    if record.handed_over is not None:
-        fields["handed_over"] = encode_handed_over(record.handed_over)
-    if record.dead_letter_topics:
-        fields["dead_letter_topics"] = [*record.dead_letter_topics]
-    if record.own_routing_ms:
-        fields["own_routing_ms"] = record.own_routing_ms
-    fields |= _encode_schedule(record)
-    version = FORMAT_VERSION
-    if record.pages:
-        fields["pages"] = [[page.name, page.first_ledger] for page in record.pages]
-        version = TOPIC_FORMAT_VERSION
-    if any(info.offload for info in record.ledgers):
-        version = OFFLOAD_FORMAT_VERSION
-    return encode_record(fields, record.unknown_fields, version)
-
-
-def _encode_schedule(record: TopicRecord) -> dict[str, Json]:
-    """Return the record's fields about delayed messages. The result is empty if the topic never had
-    delayed messages.
-    """
-    fields: dict[str, Json] = {}
-    if record.schedule_ledgers:
-        fields["schedule_ledgers"] = [*record.schedule_ledgers]
-    if record.schedule_runs:
-        fields["schedule_runs"] = [
-            [run.ledger_id, run.entries, run.size_bytes] for run in record.schedule_runs
-        ]
-    if record.schedule_covered != NOTHING_COVERED:
-        fields["schedule_covered"] = [*record.schedule_covered]
-    if record.schedule_covered_sequence:
-        fields["schedule_covered_sequence"] = record.schedule_covered_sequence
-    return fields
+    """Encode a record in the oldest format that can hold it."""
+    for info in record.ledgers:
+        if info.offload:
+            return _TOPIC.encode(record, OFFLOAD_FORMAT_VERSION)
+    return _TOPIC.encode(record, TOPIC_FORMAT_VERSION if record.pages else FORMAT_VERSION)
 
 
 def decode_topic(value: bytes) -> TopicRecord:
@@ -267,85 +215,17 @@ def _decode_small_topic(value: bytes) -> TopicRecord:
 
 
 def _decode_topic(value: bytes) -> TopicRecord:
-    reader = RecordReader("topic", value, OFFLOAD_FORMAT_VERSION)
-    if reader.take("partitions") is not None:
-        name = reader.text("name")
+    fields = decode_record("topic", value, OFFLOAD_FORMAT_VERSION)
+    if fields.pop("partitions", None) is not None:
+        if not isinstance(name := fields.get("name"), str):
+            raise malformed("topic", "name")
         raise InvalidArgument(
             f"{name} is partitioned; use one of its partitions, such as {name}-partition-0"
         )
-    owner, unloaded = _decode_owner(reader.take("owner")), decode_unloaded(reader.take("unloaded"))
-    marks = tuple(map(decode_mark, reader.items("layout_marks")))
-    compaction = decode_compaction(reader.take("compaction"))
-    gaps, keeps_limits = decode_gaps(reader.take("gaps")), reader.flag("keeps_limits")
-    retained = decode_retained(reader.take("retained"))
-    offload_below = reader.number("offload_below", 0)
-    handed_over = decode_handed_over(reader.take("handed_over"))
-    dead_letter_topics = reader.texts("dead_letter_topics")
-    own_routing_ms = reader.number("own_routing_ms", 0)
-    return TopicRecord(
-        name=reader.text("name"),
-        owner=owner,
-        ledgers=tuple(decode_info(part) for part in reader.items("ledgers")),
-        state_ledgers=tuple(LedgerId(number) for number in reader.numbers("state_ledgers")),
-        last_ledger_id=LedgerId(reader.number("last_ledger_id")),
-        next_ordinal=reader.number("next_ordinal"),
-        created_ms=reader.number("created_ms"),
-        trimmed_ledgers=reader.number("trimmed_ledgers", 0),
-        terminated=reader.flag("terminated"),
-        properties=reader.properties(),
-        deleting=reader.flag("deleting"),
-        doomed_ledgers=tuple(LedgerId(number) for number in reader.numbers("doomed_ledgers")),
-        schedule_ledgers=tuple(LedgerId(number) for number in reader.numbers("schedule_ledgers")),
-        schedule_runs=tuple(_decode_run(part) for part in reader.items("schedule_runs")),
-        schedule_covered=_decode_covered(reader.numbers("schedule_covered")),
-        schedule_covered_sequence=reader.number("schedule_covered_sequence", 0),
-        pages=tuple(_decode_page_name(part) for part in reader.items("pages")),
-        unknown_fields=reader.rest(),
-        unloaded=unloaded if unloaded and owner and unloaded.epoch == owner.epoch else None,
-        layout_marks=marks,
-        compaction=compaction,
-        gaps=gaps,
-        keeps_limits=keeps_limits,
-        retained=retained,
-        offload_below=offload_below,
-        handed_over=handed_over,
-        dead_letter_topics=dead_letter_topics,
-        own_routing_ms=own_routing_ms,
-    )
-
-
-def _decode_page_name(part: Any) -> PageName:
-    match part:
-        case [str(name), int(first_ledger)] if name:
-            return PageName(name, LedgerId(first_ledger))
-    raise InvalidFrame("malformed page name in a stored topic record")
-
-
-def _decode_run(part: Any) -> ScheduleRun:
-    if not isinstance(part, list) or len(part) < 3 or not all(type(n) is int for n in part):
-        raise InvalidFrame(
-            "invalid topic record: an item in the list of delayed-message ledgers is malformed"
-        )
-    return ScheduleRun(LedgerId(part[0]), *part[1:3])
-
-
-def _decode_covered(numbers: tuple[int, ...]) -> tuple[int, int]:
-    if not numbers:
-        return NOTHING_COVERED
-    if len(numbers) != 2:
-        raise InvalidFrame(
-            "invalid topic record: the field `schedule_covered` must hold two numbers"
-        )
-    return numbers[0], numbers[1]
-
-
-def _decode_owner(part: Any) -> Owner | None:
-    if part is None:
-        return None
-    reader = RecordReader.nested("topic owner", part)
-    return Owner(
-        BrokerId(reader.text("broker")), reader.text("incarnation"), reader.number("epoch")
-    )
+    record = _TOPIC.from_fields(fields)
+    if record.unloaded and (record.owner is None or record.owner.epoch != record.unloaded.epoch):
+        return replace(record, unloaded=None)
+    return record
 
 
 class TopicRepository:
@@ -486,7 +366,7 @@ async def all_topics(
 
     async def read(name: str) -> TopicRecord | None:
         try:
-            found = await topics.get(name)
+            stored = await topics.get(name)
         except NotFound:
             return None
         except InvalidFrame as error:
@@ -496,7 +376,7 @@ async def all_topics(
             return None
         except InvalidArgument:  # partitioned: its partitions are listed too
             return None
-        return found[0]
+        return stored[0]
 
     for tenant in await child_names(store, paths.TOPICS):
         for namespace in await child_names(store, f"{paths.TOPICS}/{tenant}"):
@@ -518,7 +398,7 @@ async def names_in_buckets(
     names: list[str] = []
     for start in range(0, len(buckets), BUCKETS_AT_ONCE):
         some = buckets[start : start + BUCKETS_AT_ONCE]
-        lists = await asyncio.gather(*(child_names(store, f"{folder}/{one}") for one in some))
+        lists = await asyncio.gather(*(child_names(store, f"{folder}/{bucket}") for bucket in some))
         for part in chain.from_iterable(lists):
             names.append(f"{paths.PERSISTENT}{tenant}/{namespace}/{paths.decode_name(part)}")
     return sorted(names)

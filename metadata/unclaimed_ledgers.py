@@ -8,11 +8,11 @@ import builtins
 from contextlib import suppress
 from enum import Enum
 
-from magnetar.errors import AlreadyExists, BadVersion, InvalidFrame, NotFound
+from magnetar.errors import AlreadyExists, BadVersion, NotFound
 from magnetar.ids import BookieId, LedgerId
 from metadata import paths
 from metadata.cas import create_settled, put_settled
-from metadata.records import RecordReader, encode_record
+from metadata.records import decode_field, decode_record, encode_record
 from metadata.store import MetadataStore, child_names
 
 
@@ -75,22 +75,24 @@ class UnclaimedLedgers:
             record = await self._store.get(paths.bookie_report(bookie_id))
         except NotFound:
             return 0
-        return RecordReader("bookie report", record.value).number("below")
+        return decode_field("bookie report", record.value, "below", int)
 
     async def list(self) -> builtins.list[LedgerId]:
         """Return the sorted ids of the ledgers that await an operator's decision after a metadata
         restore.
         """
-        return [one for one, claim in (await self.claims()).items() if claim is Claim.OPEN]
+        return [
+            ledger_id for ledger_id, claim in (await self.claims()).items() if claim is Claim.OPEN
+        ]
 
     async def claims(self) -> dict[LedgerId, Claim]:
         """Return the state of every ledger that was reported or decided, in the order of ids."""
-        found = {}
+        claims = {}
         for name in await child_names(self._store, paths.UNCLAIMED_LEDGERS):
             ledger_id = LedgerId(int(name, 16))
             value = (await self._store.get(paths.unclaimed_ledger(ledger_id))).value
-            found[ledger_id] = _decode_claim(value)
-        return found
+            claims[ledger_id] = _decode_claim(value)
+        return claims
 
     async def drop(self, ledger_id: LedgerId) -> None:
         """Record an operator's decision to delete a ledger whose record was lost in a metadata
@@ -117,7 +119,7 @@ class UnclaimedLedgers:
         """Make the ledger unclaimed again, if an adoption that began before that time is open."""
         path = paths.unclaimed_ledger(ledger_id)
         record = await self._store.get(path)
-        if 0 < RecordReader("unclaimed ledger", record.value).number("adopting_ms", 0) < before_ms:
+        if 0 < decode_field("unclaimed ledger", record.value, "adopting_ms", int, 0) < before_ms:
             await put_settled(self._store, path, _encode_claim(Claim.OPEN), record.version)
 
     async def _decide(self, ledger_id: LedgerId, value: bytes) -> None:
@@ -163,14 +165,6 @@ def _encode_claim(claim: Claim) -> bytes:
 
 
 def _decode_claim(value: bytes) -> Claim:
-    reader = RecordReader("unclaimed ledger", value)
-    if reader.take("adopting_ms") is not None:
+    if decode_record("unclaimed ledger", value).get("adopting_ms") is not None:
         return Claim.ADOPTING
-    text = reader.text("claim")
-    try:
-        return Claim(text)
-    except ValueError:
-        raise InvalidFrame(
-            "invalid record of an unclaimed ledger: the field `claim` has the unknown value"
-            f" {text!r}"
-        ) from None
+    return decode_field("unclaimed ledger", value, "claim", Claim)

@@ -5,12 +5,12 @@ without updating it, so it is valid only for the epoch that it names.
 """
 
 from collections import Counter
-from dataclasses import astuple, dataclass
-from typing import Any, Final, NamedTuple
+from dataclasses import dataclass
+from typing import Annotated, Final, NamedTuple
 
 from magnetar.admin.topic_values import HoldStats
-from metadata.activity import NO_ACTIVITY, Activity, decode_activity, encode_activity
-from metadata.records import Json, RecordReader
+from metadata.activity import NO_ACTIVITY, Activity
+from metadata.declarations import AsArray, OpenArray, Sparse, WrittenIf
 
 NEVER: Final = 2**53 - 1
 """In place of a deadline, for a topic that has no work."""
@@ -33,32 +33,41 @@ class Deadline(NamedTuple):
     rules: str
 
 
+type _Counted[T] = Annotated[T, AsArray(is_open=True, sparse_last=True)]
+"""A backlog as an array, which has the item `is_upper_bound` only if that is set."""
+
+type _OldestTime = Annotated[int, WrittenIf("oldest_uncompacted_ms", "oldest_compacted_ms")]
+
+
 @dataclass(frozen=True, slots=True)
 class UnloadedState:
-    """`backlogs` lists the largest backlogs, and `backlog_messages` is the sum of all."""
+    """The size and backlogs of a topic when it was unloaded.
+
+    `backlogs` lists the largest backlogs, and `backlog_messages` is the sum of all.
+    """
 
     epoch: int
     size_bytes: int = 0
     subscriptions: int = 0
     backlog_messages: int = 0
     backlog_bytes: int = 0
-    backlogs: tuple[Backlog, ...] = ()
-    holds: tuple[HoldStats, ...] = ()
+    backlogs: tuple[_Counted[Backlog], ...] = ()
+    holds: Sparse[tuple[_Counted[HoldStats], ...]] = ()
     """The backlogs that are not those of subscriptions."""
-    oldest_uncompacted_ms: int = 0
+    oldest_uncompacted_ms: _OldestTime = 0
     """The append time of the oldest uncompacted message, or 0 if it is unknown."""
-    oldest_compacted_ms: int = 0
-    totals: tuple[tuple[str, int], ...] = ()
+    oldest_compacted_ms: _OldestTime = 0
+    totals: Sparse[tuple[OpenArray[tuple[str, int]], ...]] = ()
     """The whole backlog of each kind of consumer other than subscriptions. `holds` may be cut."""
-    hold_kinds: tuple[str, ...] | None = None
+    hold_kinds: Sparse[tuple[str, ...] | None] = None
     """The kinds of all its holds, even of those without a backlog. None from release 0.3.0."""
-    offloaded_bytes: int = 0
-    store_only_bytes: int = 0
+    offloaded_bytes: Sparse[int] = 0
+    store_only_bytes: Annotated[int, WrittenIf("offloaded_bytes")] = 0
     """The parts of `size_bytes`, as in `TopicRecord`."""
-    scheduled_bytes: int = 0
+    scheduled_bytes: Sparse[int] = 0
     """The size of the ledgers of delayed messages, which `size_bytes` omits."""
-    activity: Activity = NO_ACTIVITY
-    deadline: Deadline | None = None
+    activity: Sparse[Activity] = NO_ACTIVITY
+    deadline: Sparse[OpenArray[Deadline] | None] = None
     """None from release 0.5.0 and earlier."""
 
     @property
@@ -71,94 +80,7 @@ class UnloadedState:
         if self.totals or not self.holds:
             return dict(self.totals)
         totals = Counter[str]()
-        for one in self.holds:
-            if one.kind in _CONSUMER_KINDS:
-                totals[one.kind] += one.backlog_messages
+        for hold in self.holds:
+            if hold.kind in _CONSUMER_KINDS:
+                totals[hold.kind] += hold.backlog_messages
         return totals
-
-
-def encode_unloaded(state: UnloadedState) -> Json:
-    fields: dict[str, Json] = {
-        "epoch": state.epoch,
-        "size_bytes": state.size_bytes,
-        "subscriptions": state.subscriptions,
-        "backlog_messages": state.backlog_messages,
-        "backlog_bytes": state.backlog_bytes,
-        "backlogs": [_without_false([*one]) for one in state.backlogs],
-    }
-    if state.holds:
-        fields["holds"] = [_without_false([*astuple(one)]) for one in state.holds]
-    if state.totals:
-        fields["totals"] = [[*one] for one in state.totals]
-    if state.oldest_uncompacted_ms or state.oldest_compacted_ms:
-        fields["oldest_uncompacted_ms"] = state.oldest_uncompacted_ms
-        fields["oldest_compacted_ms"] = state.oldest_compacted_ms
-    if state.hold_kinds is not None:
-        fields["hold_kinds"] = [*state.hold_kinds]
-    if state.offloaded_bytes:
-        fields["offloaded_bytes"] = state.offloaded_bytes
-        fields["store_only_bytes"] = state.store_only_bytes
-    if state.scheduled_bytes:
-        fields["scheduled_bytes"] = state.scheduled_bytes
-    if state.activity != NO_ACTIVITY:
-        fields["activity"] = encode_activity(state.activity)
-    if state.deadline is not None:
-        fields["deadline"] = [*state.deadline]
-    return fields
-
-
-def _without_false(fields: list[Json]) -> list[Json]:
-    """Leave out a backlog's `is_upper_bound` unless it is set."""
-    return fields if fields[-1] else fields[:-1]
-
-
-def decode_unloaded(fields: Any) -> UnloadedState | None:
-    """Decode the field of a topic's record. Raises InvalidFrame."""
-    if fields is None:
-        return None
-    reader = RecordReader.nested("state of an unloaded topic", fields)
-
-    def backlog(part: Any) -> Backlog:
-        match part:
-            case [str(name), int(messages), int(oldest_ms), *more]:
-                return Backlog(name, messages, oldest_ms, more[:1] == [True])
-        raise reader.malformed("backlogs")
-
-    def hold(part: Any) -> HoldStats:
-        match part:
-            case [str(kind), str(name), int(messages), int(oldest_ms), bool(keeps), *more]:
-                return HoldStats(kind, name, messages, oldest_ms, keeps, more[:1] == [True])
-        raise reader.malformed("holds")
-
-    def total(part: Any) -> tuple[str, int]:
-        match part:
-            case [str(kind), int(messages), *_]:
-                return kind, messages
-        raise reader.malformed("totals")
-
-    def deadline(part: Any) -> Deadline | None:
-        match part:
-            case None:
-                return None
-            case [int(due_ms), str(rules), *_]:
-                return Deadline(due_ms, rules)
-        raise reader.malformed("deadline")
-
-    return UnloadedState(
-        epoch=reader.number("epoch"),
-        size_bytes=reader.number("size_bytes"),
-        subscriptions=reader.number("subscriptions"),
-        backlog_messages=reader.number("backlog_messages"),
-        backlog_bytes=reader.number("backlog_bytes"),
-        backlogs=tuple(map(backlog, reader.items("backlogs"))),
-        holds=tuple(map(hold, reader.items("holds"))),
-        oldest_uncompacted_ms=reader.number("oldest_uncompacted_ms", 0),
-        oldest_compacted_ms=reader.number("oldest_compacted_ms", 0),
-        totals=tuple(map(total, reader.items("totals"))),
-        hold_kinds=tuple(map(str, reader.items("hold_kinds"))) if "hold_kinds" in fields else None,
-        offloaded_bytes=reader.number("offloaded_bytes", 0),
-        store_only_bytes=reader.number("store_only_bytes", 0),
-        scheduled_bytes=reader.number("scheduled_bytes", 0),
-        activity=decode_activity(reader.take("activity")),
-        deadline=deadline(reader.take("deadline")),
-    )

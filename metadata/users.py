@@ -3,18 +3,28 @@
 import asyncio
 import builtins
 from base64 import b64decode, b64encode
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import Any
+from typing import Annotated, Final
 
 from magnetar.errors import BadVersion, NotEmpty, NotFound
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
-from metadata.records import Json, RecordReader, encode_record
+from metadata.declarations import Converted, Key, Sparse, UnknownFields
+from metadata.records import RecordCodec, decode_field, encode_record
 from metadata.store import Cancel, MetadataStore, child_names
 from metadata.topics import BUCKETS_AT_ONCE
+
+type _Base64 = Annotated[
+    bytes,
+    Converted(
+        str,
+        write=lambda binary: b64encode(binary).decode(),
+        read=lambda text: b64decode(text, validate=True),
+    ),
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,9 +33,9 @@ class Verifier:
 
     mechanism: str
     iterations: int
-    salt: bytes = field(repr=False)
-    stored_key: bytes = field(repr=False)
-    server_key: bytes = field(repr=False)
+    salt: _Base64 = field(repr=False)
+    stored_key: _Base64 = field(repr=False)
+    server_key: _Base64 = field(repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +46,9 @@ class Password:
     imported_hash: str = field(default="", repr=False)
 
     def verifier(self, mechanism: str) -> Verifier | None:
-        return next((one for one in self.verifiers if one.mechanism == mechanism), None)
+        return next(
+            (verifier for verifier in self.verifiers if verifier.mechanism == mechanism), None
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +58,7 @@ class AccessKeyRecord:
     name: str
     serial: str
     encrypted_by: str = ""
-    encrypted_secret: bytes = field(default=b"", repr=False)
+    encrypted_secret: _Base64 = field(default=b"", repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,19 +69,19 @@ class UserRecord:
     name: str
     groups: tuple[str, ...] = ()
     passwords: tuple[Password, ...] = ()
-    access_keys: tuple[AccessKeyRecord, ...] = ()
-    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
-    tags: tuple[str, ...] | None = None
+    access_keys: Sparse[tuple[AccessKeyRecord, ...]] = ()
+    unknown_fields: UnknownFields = field(default_factory=dict, repr=False, hash=False)
+    tags: Sparse[tuple[str, ...] | None] = None
     """Those from RabbitMQ's management API or an import, or None. Access control ignores them."""
-    is_separate: bool = False
+    is_separate: Annotated[Sparse[bool], Key("separate")] = False
     """False for a user that was created below format level 16."""
 
     def access_key(self, name: str) -> AccessKeyRecord | None:
-        return next((one for one in self.access_keys if one.name == name), None)
+        return next((key for key in self.access_keys if key.name == name), None)
 
     def verifiers(self, mechanism: str) -> tuple[Verifier, ...]:
         """Return the valid verifiers of a mechanism, the current one first."""
-        return tuple(filter(None, (one.verifier(mechanism) for one in self.passwords)))
+        return tuple(filter(None, (password.verifier(mechanism) for password in self.passwords)))
 
 
 def are_separate(of_tenant: UserRecord, of_cluster: UserRecord) -> bool:
@@ -80,95 +92,9 @@ def are_separate(of_tenant: UserRecord, of_cluster: UserRecord) -> bool:
     return of_tenant.is_separate or of_cluster.is_separate
 
 
-def encode_user(record: UserRecord) -> bytes:
-    passwords: list[Json] = [
-        {"verifiers": [*map(_verifier_fields, one.verifiers)], "imported_hash": one.imported_hash}
-        for one in record.passwords
-    ]
-    keys: list[Json] = [*map(_access_key_fields, record.access_keys)]
-    return encode_record(
-        {
-            "tenant": record.tenant,
-            "name": record.name,
-            "groups": [*record.groups],
-            "passwords": passwords,
-            **({"access_keys": keys} if keys else {}),
-            **({} if record.tags is None else {"tags": [*record.tags]}),
-            **({"separate": True} if record.is_separate else {}),
-        },
-        record.unknown_fields,
-    )
-
-
-def _access_key_fields(key: AccessKeyRecord) -> Json:
-    return {
-        "name": key.name,
-        "serial": key.serial,
-        "encrypted_by": key.encrypted_by,
-        "encrypted_secret": b64encode(key.encrypted_secret).decode(),
-    }
-
-
-def _verifier_fields(verifier: Verifier) -> Json:
-    return {
-        "mechanism": verifier.mechanism,
-        "iterations": verifier.iterations,
-        "salt": b64encode(verifier.salt).decode(),
-        "stored_key": b64encode(verifier.stored_key).decode(),
-        "server_key": b64encode(verifier.server_key).decode(),
-    }
-
-
-def decode_user(value: bytes) -> UserRecord:
-    """Decode a user's record.
-
-    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
-    """
-    reader = RecordReader("user", value)
-    tags = reader.texts("tags") if "tags" in reader.rest() else None
-    return UserRecord(
-        tenant=reader.text("tenant"),
-        name=reader.text("name"),
-        groups=reader.texts("groups"),
-        passwords=tuple(map(_password, reader.items("passwords"))),
-        access_keys=tuple(map(_access_key, reader.items("access_keys"))),
-        is_separate=reader.flag("separate"),
-        unknown_fields=reader.rest(),
-        tags=tags,
-    )
-
-
-def _password(fields: Any) -> Password:
-    reader = RecordReader.nested("password", fields)
-    return Password(tuple(map(_verifier, reader.items("verifiers"))), reader.text("imported_hash"))
-
-
-def _verifier(fields: Any) -> Verifier:
-    reader = RecordReader.nested("verifier", fields)
-    return Verifier(
-        reader.text("mechanism"),
-        reader.number("iterations"),
-        _binary(reader, "salt"),
-        _binary(reader, "stored_key"),
-        _binary(reader, "server_key"),
-    )
-
-
-def _access_key(fields: Any) -> AccessKeyRecord:
-    reader = RecordReader.nested("access key", fields)
-    return AccessKeyRecord(
-        reader.text("name"),
-        reader.text("serial"),
-        reader.text("encrypted_by"),
-        _binary(reader, "encrypted_secret"),
-    )
-
-
-def _binary(reader: RecordReader, name: str) -> bytes:
-    try:
-        return b64decode(reader.text(name), validate=True)
-    except ValueError:
-        raise reader.malformed(name) from None
+_USER: Final = RecordCodec("user", UserRecord)
+encode_user: Final = _USER.encode
+decode_user: Final = _USER.decode
 
 
 def encode_key_owner(user: str) -> bytes:
@@ -177,7 +103,7 @@ def encode_key_owner(user: str) -> bytes:
 
 def decode_key_owner(value: bytes) -> str:
     """Return the user that an entry of the index of access keys names."""
-    return RecordReader("access key", value).text("user")
+    return decode_field("access key", value, "user", str)
 
 
 def _batches(names: list[str]) -> list[list[str]]:
@@ -230,7 +156,9 @@ class UserRepository:
             if not await is_gone():
                 return
             for some in _batches(names):
-                await asyncio.gather(*(self._remove(f"{folder}/{bucket}/{one}") for one in some))
+                await asyncio.gather(
+                    *(self._remove(f"{folder}/{bucket}/{child}") for child in some)
+                )
             await self._remove(f"{folder}/{bucket}")
         await self._remove(folder)
 

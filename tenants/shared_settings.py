@@ -25,7 +25,7 @@ from metadata.cas import create_settled, put_settled
 from metadata.deletion_marks import STAMPS, DeletionMark, DeletionMarks
 from metadata.event_recorder import EventRecorder
 from metadata.events import Kind
-from metadata.records import RecordReader, encode_record
+from metadata.records import decode_record, encode_record
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRecord, decode_namespace, decode_tenant, encode_namespace
 from tenants.administration import retry_on_conflict
@@ -122,7 +122,9 @@ class SharedSettings:
                     f" {own_name}; create it there again, or stop replicating it to that cluster"
                 )
             ended = record.get(_ENDED, {})
-            offered = [one for one in offered if one.time_ms > ended.get(one.key, -1)]
+            offered = [
+                setting for setting in offered if setting.time_ms > ended.get(setting.key, -1)
+            ]
             now_ms = max(self._clock.wall_ms(), max([mark.policies_ms, *ended.values()]) + 1)
             settings = _stamped(record, changes or {}, own_name, now_ms)
             if sender and (version is not None or is_topic):
@@ -136,8 +138,10 @@ class SharedSettings:
             await self._write(path, version, before=before, after=after)
             if version is not None and after != before:
                 self._record_failover(name, record, after, is_local=bool(changes))
-            for one in later:
-                _log.info("%s: cluster %s set %s to %s", name, one.cluster, one.key, one.value)
+            for setting in later:
+                _log.info(
+                    "%s: cluster %s set %s to %s", name, setting.cluster, setting.key, setting.value
+                )
             return [*settings.values()]
 
         return await retry_on_conflict(attempt, f"the settings of {name}")
@@ -192,7 +196,7 @@ class SharedSettings:
                 await self._store.get(paths.topic(name))
             except NotFound:
                 return []
-        return [one for one in offered if one.time_ms > mark.policies_ms]
+        return [setting for setting in offered if setting.time_ms > mark.policies_ms]
 
     async def _while_listed(
         self,
@@ -218,14 +222,14 @@ class SharedSettings:
                 return []
             inherited = cluster_names(_values(namespace).get(CLUSTERS, ""))
         ours = settings.get(CLUSTERS)
-        theirs = next((one for one in offered if one.key == CLUSTERS), None)
+        theirs = next((setting for setting in offered if setting.key == CLUSTERS), None)
         wins = theirs is not None and (ours is None or theirs > ours or STAMPS not in record)
         if sender in (clusters_in(theirs if wins else ours) or inherited):
             return offered
         if theirs is None or not wins:
             return []
         if sender in (clusters_in(ours) or inherited):  # it is leaving
-            return [one for one in offered if one.time_ms <= theirs.time_ms]
+            return [setting for setting in offered if setting.time_ms <= theirs.time_ms]
         return []
 
     async def _read(
@@ -239,7 +243,7 @@ class SharedSettings:
             if "tenant" in default:  # creating the namespace would create an empty parent
                 await self._store.get(paths.tenant(default["tenant"]))
             return dict(default), None
-        return RecordReader("settings", stored.value).rest(), stored.version
+        return decode_record("settings", stored.value), stored.version
 
     async def _write(self, path: str, version: int | None, *, before: bytes, after: bytes) -> None:
         if version is None:
@@ -272,13 +276,13 @@ def without_grants_of(record: NamespaceRecord, topic: str) -> NamespaceRecord:
     changes them.
     """
     fields = dict(record.unknown_fields)
-    for one in record.grants:
-        if is_grant_on(one.topic, topic) and (key := _grant_key(one.role, one.topic)) in fields.get(
-            STAMPS, {}
-        ):
+    for grant in record.grants:
+        if is_grant_on(grant.topic, topic) and (
+            key := _grant_key(grant.role, grant.topic)
+        ) in fields.get(STAMPS, {}):
             stamps = fields[STAMPS] = dict(fields[STAMPS])
             fields[_ENDED] = {**fields.get(_ENDED, {}), key: stamps.pop(key)[0]}
-    kept = tuple(one for one in record.grants if not is_grant_on(one.topic, topic))
+    kept = tuple(grant for grant in record.grants if not is_grant_on(grant.topic, topic))
     return replace(record, grants=kept, unknown_fields=fields)
 
 
@@ -316,9 +320,12 @@ def _values(record: Mapping[str, Any]) -> dict[str, Any]:
     return {
         **{field: record[field] for field in _TENANT_FIELDS if record.get(field)},
         **{POLICY + name: value for name, value in record.get("policies", {}).items()},
-        **{_grant_key(one["role"], one["topic"]): one for one in record.get("grants", ())},
-        **{_ACL + _digest(json.dumps(one)): one for one in record.get("acls", ())},
-        **{_PATTERNS + _digest(one[0]): one for one in record.get("pattern_permissions", ())},
+        **{_grant_key(grant["role"], grant["topic"]): grant for grant in record.get("grants", ())},
+        **{_ACL + _digest(json.dumps(acl)): acl for acl in record.get("acls", ())},
+        **{
+            _PATTERNS + _digest(permission[0]): permission
+            for permission in record.get("pattern_permissions", ())
+        },
     }
 
 
@@ -330,7 +337,7 @@ def is_denial(setting: Stamped) -> bool:
 def _stamped(
     record: Mapping[str, Any], changes: Mapping[str, object], own_name: str, now_ms: int
 ) -> dict[str, Stamped]:
-    values, stamps, found = {**_values(record), **changes}, record.get(STAMPS, {}), {}
+    values, stamps, settings = {**_values(record), **changes}, record.get(STAMPS, {}), {}
     # Later than all that was seen, even if this cluster's clock is behind.
     now_ms = max([now_ms, *(stamp[0] + 1 for stamp in stamps.values())])
     for key in sorted({*values, *stamps} - _LOCAL):
@@ -341,8 +348,8 @@ def _stamped(
         time_ms, cluster, digest = stamps.get(key, (0, "", ""))
         if key in changes or digest != _digest(value):
             time_ms, cluster = now_ms, own_name
-        found[key] = Stamped(time_ms, cluster, key, value)
-    return found
+        settings[key] = Stamped(time_ms, cluster, key, value)
+    return settings
 
 
 def _take_later(
@@ -367,13 +374,13 @@ def _checked(name: str, record: Mapping[str, Any], settings: Iterable[Stamped]) 
     record.
     """
     values, stamps = _values(record), {}
-    for one in settings:
-        stamps[one.key] = [one.time_ms, one.cluster, _digest(one.value)]
+    for setting in settings:
+        stamps[setting.key] = [setting.time_ms, setting.cluster, _digest(setting.value)]
         try:
-            values[one.key] = json.loads(one.value)
+            values[setting.key] = json.loads(setting.value)
         except ValueError as error:
             raise InvalidArgument(
-                f"invalid setting: {one.key} of {name} is not JSON: {error}"
+                f"invalid setting: {setting.key} of {name} is not JSON: {error}"
             ) from error
     fields: dict[str, Any] = {
         field: value

@@ -20,8 +20,9 @@ from ledger.repair.plan import copies_of
 from magnetar.errors import InvalidFrame, LedgerError, LedgerNotFound, NotSupported
 from magnetar.ids import BookieId, LedgerId
 from metadata.batching import in_batches
+from metadata.declarations import MayBeAbsent
 from metadata.ledgers import LedgerMetadata, LedgerState
-from metadata.records import RecordReader, encode_record
+from metadata.records import RecordCodec
 from serverlib.throttle import Throttle
 
 POSITION_NAME: Final = "scrub.json"
@@ -35,7 +36,10 @@ _log = logging.getLogger(__name__)
 class _Position(NamedTuple):
     started_ms: int
     next_ledger: int
-    next_file: int = 0
+    next_file: MayBeAbsent[int] = 0
+
+
+_POSITION: Final = RecordCodec("scrub position", _Position)
 
 
 class Scrubber:
@@ -133,13 +137,11 @@ class Scrubber:
 
     def _load(self) -> _Position:
         try:
-            content = verified(self._storage.disk.read(POSITION_NAME))
-            number = RecordReader("scrub position", content).number
-            return _Position(number("started_ms"), number("next_ledger"), number("next_file", 0))
+            return _POSITION.decode(verified(self._storage.disk.read(POSITION_NAME)))
         except OSError, InvalidFrame, NotSupported:
             return _Position(self._clock.wall_ms(), 0)
 
     async def _save(self) -> None:
         self._saved_s = self._clock.monotonic_s()
-        content = with_checksum(encode_record(self._position._asdict()))
+        content = with_checksum(_POSITION.encode(self._position))
         await self._storage.disk.replace(POSITION_NAME, content)

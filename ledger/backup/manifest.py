@@ -10,13 +10,13 @@ the size and SHA-256 of the *manifest*, which is gzip with one JSON array per li
 import json
 import zlib
 from collections.abc import Iterator, Mapping
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
 from magnetar.errors import InvalidFrame
 from magnetar.ids import EntryId, LedgerId
-from metadata.records import RecordReader, encode_record
+from metadata.records import RecordCodec, decode_record, encode_record
 
 _GZIP: Final = 31
 _ANY_BYTES: Final = "surrogateescape"
@@ -62,7 +62,7 @@ class BackedUpLedger:
 
     @property
     def size_bytes(self) -> int:
-        return sum(one.size_bytes for one in self.segments)
+        return sum(segment.size_bytes for segment in self.segments)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,22 +93,20 @@ class Summary:
     manifest_sha256: str
 
 
+_SUMMARY: Final = RecordCodec("backup summary", Summary)
+
+
 def encode_summary(summary: Summary) -> bytes:
-    values = asdict(summary)
+    values = _SUMMARY.to_fields(summary)
     return encode_record(values | {"sha256": _checksum(values)})
 
 
 def decode_summary(value: bytes) -> Summary:
-    """Raises InvalidFrame if the summary is damaged, and NotSupported if its format is newer."""
-    reader = RecordReader("backup summary", value)
-    checksum = reader.text("sha256")
-    if checksum != _checksum(reader.rest()):
+    """Decode a summary. Raises InvalidFrame if it is damaged, and NotSupported if it is newer."""
+    values = decode_record("backup summary", value)
+    if values.pop("sha256", None) != _checksum(values):
         raise InvalidFrame("the summary of the backup fails its checksum")
-    values: dict[str, Any] = {
-        one.name: reader.number(one.name) if one.type is int else reader.text(one.name)
-        for one in fields(Summary)
-    }
-    return Summary(**values)
+    return _SUMMARY.from_fields(values)
 
 
 def _checksum(values: Mapping[str, Any]) -> str:
@@ -129,9 +127,17 @@ def encode_manifest(manifest: Manifest) -> Iterator[bytes]:
 def _items(manifest: Manifest) -> Iterator[list[object]]:
     for path, value in manifest.nodes.items():
         yield ["node", path, value.decode(errors=_ANY_BYTES)]
-    for one in manifest.ledgers:
-        properties = dict(one.properties)
-        yield ["ledger", one.ledger_id, one.topic, one.entries, properties, one.segments, one.lost]
+    for ledger in manifest.ledgers:
+        properties = dict(ledger.properties)
+        yield [
+            "ledger",
+            ledger.ledger_id,
+            ledger.topic,
+            ledger.entries,
+            properties,
+            ledger.segments,
+            ledger.lost,
+        ]
 
 
 class ManifestDecoder:
@@ -162,8 +168,8 @@ class ManifestDecoder:
                 self._nodes[path] = value.encode(errors=_ANY_BYTES)
             case ["ledger", int(id_), str(topic), int(entries), dict(use), list(parts), str(lost)]:
                 segments = tuple(Segment(str(name), int(size)) for name, size in parts)
-                ends = [0, *(one.entries.stop for one in segments)]
-                if [*(one.first_entry for one in segments), entries] != ends:
+                ends = [0, *(segment.entries.stop for segment in segments)]
+                if [*(segment.first_entry for segment in segments), entries] != ends:
                     raise ValueError(f"the segments of ledger {id_} do not have all its entries")
                 properties = tuple(sorted(use.items()))
                 self._ledgers.append(

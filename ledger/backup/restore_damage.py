@@ -11,8 +11,7 @@ from ledger.backup.verification import Verification
 from magnetar.topic import TopicName
 from metadata import paths
 from metadata.partitioned_topics import PartitionedTopicRecord, decode_any_topic
-from metadata.records import encode_record
-from metadata.subscriptions import subscription_fields, subscriptions_in
+from metadata.subscriptions import encode_subscription, subscriptions_in
 from metadata.topics import encode_topic
 
 
@@ -98,4 +97,4 @@ def _subscribe_again(topic: str, nodes: dict[str, bytes]) -> None:
     value = nodes.get(paths.topic(topic))
     if value and isinstance(whole := decode_any_topic(value), PartitionedTopicRecord):
         for path, subscription in subscriptions_in(nodes, whole).items():
-            nodes[path] = encode_record(subscription_fields(replace(subscription, partitions=0)))
+            nodes[path] = encode_subscription(replace(subscription, partitions=0))

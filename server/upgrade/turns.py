@@ -18,7 +18,7 @@ from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.brokers import BrokerRegistration, BrokerRepository, hand_off_targets
 from metadata.cas import delete_settled
 from metadata.ledgers import LedgerRepository, LedgerState
-from metadata.records import RecordReader, encode_record
+from metadata.records import decode_field, encode_record
 from metadata.store import MetadataStore
 from tenants.resolver import PolicyResolver
 
@@ -59,7 +59,7 @@ class Turns:
             await self._store.create(paths.RUNNING_UPGRADE, self._claim, ephemeral=True)
         except AlreadyExists:
             if (holder := await self._holder()) != self._claim:
-                host = RecordReader("upgrade", holder).text("host") if holder else "another host"
+                host = decode_field("upgrade", holder, "host", str) if holder else "another host"
                 return f"the upgrade of {host} is restarting a server"
         why_needed = self._why_broker_is_needed if kind == "broker" else self._why_bookie_is_needed
         if not force and (reason := await why_needed(name)):
@@ -75,9 +75,9 @@ class Turns:
     async def registration(self, kind: str, name: str) -> Registration | None:
         if kind == "broker":
             brokers = await BrokerRepository(self._store).list()
-            return next((one for one in brokers if one.broker_id == name), None)
+            return next((broker for broker in brokers if broker.broker_id == name), None)
         bookies = await BookieRepository(self._store).list()
-        return next((one for one in bookies if one.bookie_id == name), None)
+        return next((bookie for bookie in bookies if bookie.bookie_id == name), None)
 
     async def why_not_ready(self, server: Registration | None) -> str:
         """Ask the server itself, because a killed one stays registered until its session ends."""
@@ -102,15 +102,15 @@ class Turns:
 
     async def _why_bookie_is_needed(self, name: str) -> str:
         bookies = BookieRepository(self._store)
-        running = {one.bookie_id: one for one in await bookies.list()}
+        running = {bookie.bookie_id: bookie for bookie in await bookies.list()}
         roster = Roster(running, leaving=frozenset(await bookies.leaving()))
         down = {*await bookies.known()} - {*running, name}
         if down and down <= roster.leaving:
             ledgers = (await LedgerGroups().read(LedgerRepository(self._store))).counts(roster)
-            down = {one for one in down if ledgers.by_bookie[one]}
+            down = {bookie_id for bookie_id in down if ledgers.by_bookie[bookie_id]}
         if down:
             return f"bookie {min(down - roster.leaving or down)} is down; start or decommission it"
-        others = [one for one in running.values() if one.bookie_id != name]
+        others = [bookie for bookie in running.values() if bookie.bookie_id != name]
         problems = await asyncio.gather(*map(self.why_not_ready, others))
         for other, problem in zip(others, problems, strict=True):
             if problem or other.limbo:

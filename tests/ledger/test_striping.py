@@ -12,7 +12,7 @@ from ledger.stripe_sizer import MAX_SAMPLE_ENTRIES, StripeSizer
 from ledger.wire import AddRequest, ReadRequest, StripeFilter
 from magnetar.errors import NotSupported
 from metadata.ledgers import encode_ledger
-from metadata.records import RecordReader
+from metadata.records import decode_record
 from tests.ledger.cluster import LIMITS, Results, append, cluster, read_all
 from tests.ledger.repairing import SkippingClock, entries_on, repair_parts, take_down
 from tests.ledger.scripted_bookie import K1, LEDGER, ScriptedBookie, client
@@ -141,9 +141,9 @@ async def test_only_long_stripes_have_the_newer_format_and_take_groups(made) -> 
 
     assert new.takes_groups and plain.takes_groups and not short.takes_groups
     for writer in (short, plain):
-        RecordReader("ledger", encode_ledger(writer.metadata), newest=1)
+        decode_record("ledger", encode_ledger(writer.metadata), newest=1)
     with pytest.raises(NotSupported):
-        RecordReader("ledger", encode_ledger(new.metadata), newest=1)
+        decode_record("ledger", encode_ledger(new.metadata), newest=1)
 
 
 async def test_recovery_finds_the_end_after_an_ensemble_change_inside_a_stripe(made) -> None:

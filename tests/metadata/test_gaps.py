@@ -7,7 +7,8 @@ import pytest
 from broker.topic.state.cursor import CHUNK_ORDINALS, Cursor
 from broker.topic.subscriptions.backlog import ordinal_after_unacknowledged
 from magnetar.errors import InvalidFrame
-from metadata.gaps import ORDINALS_FROM_MS, Gaps, decode_gaps, ordinal_after_restore
+from metadata.gaps import ORDINALS_FROM_MS, Gaps, ordinal_after_restore
+from metadata.records import RecordCodec
 from metadata.restorations import IDS_PER_MS, first_id_after_restore
 
 NOW_MS = 1_800_000_000_000
@@ -40,7 +41,9 @@ def test_gaps_without_a_message_between_them_are_joined(first, expected):
 @pytest.mark.parametrize("ranges", [[[3, 3]], [[0, 5], [5, 9]], [[1]], [["1", 2]]])
 def test_malformed_gaps_are_refused(ranges):
     with pytest.raises(InvalidFrame):
-        decode_gaps({"ranges": ranges, "restored_below": 1, "restored_ms": 1})
+        RecordCodec("gaps", Gaps).from_fields(
+            {"ranges": ranges, "restored_below": 1, "restored_ms": 1}
+        )
 
 
 def test_a_later_restore_of_a_restored_cluster_continues_higher():

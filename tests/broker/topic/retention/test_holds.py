@@ -12,7 +12,8 @@ from broker.topic.retention import holds
 from magnetar import Client, InitialPosition
 from magnetar.admin.topic_values import ReplicationStats
 from magnetar.errors import ResourceInUse
-from metadata.unloaded_state import decode_unloaded, encode_unloaded
+from metadata.records import RecordCodec
+from metadata.unloaded_state import UnloadedState
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import get
 from tests.broker.protocols.amqp import raw as amqp
@@ -107,7 +108,8 @@ async def test_every_reader_of_the_list_knows_the_hold(kind, node, sdk, monkeypa
     assert bool(stats.quota.backlog_bytes) == (
         kind not in (holds.TRANSACTION, holds.COMPACTION, holds.SKIPPED)
     )
-    state = decode_unloaded(encode_unloaded(topic.backlogs.unloaded_state()))
+    codec = RecordCodec("state", UnloadedState)
+    state = codec.decode(codec.encode(topic.backlogs.unloaded_state()))
     later_ms = node.broker.clock.wall_ms() + 3_600_000
     for one in (stats, unloaded_stats(TOPIC, state)):
         assert [(x.kind, x.backlog_messages) for x in one.holds] == [(kind.code, 3)]
