@@ -120,7 +120,7 @@ def test_the_package_exports_the_sdk() -> None:
     [
         ("magnetar", "grpc crc32c google typer"),
         ("magnetar.sending.producer_core", "grpc google uvloop typer"),
-        ("magnetar.entry", "grpc google lz4 zstandard"),
+        ("magnetar.entry", "grpc google cramjam"),
         ("magnetar.cli.app", "grpc google rich.table crc32c tabulate humanize"),
         ("magnetar.sync.client", "httpx2 prometheus_client tenacity"),
     ],

@@ -3,12 +3,11 @@
 import asyncio
 import gzip
 from collections.abc import Callable
+from compression import zstd
 from dataclasses import replace
 from typing import Final
 
 import cramjam
-import lz4.frame  # type: ignore[import-untyped]
-import zstandard
 
 from broker.protocols.kafka.configs import ProduceRules
 from broker.protocols.kafka.inbound import Inbound, check_size
@@ -19,12 +18,17 @@ _COMPRESS: Final[dict[str, Callable[[bytes, int], bytes]]] = {
     "gzip": lambda content, level: gzip.compress(content, min(max(level, -1), 9), mtime=0),
     "snappy": lambda content, _: bytes(cramjam.snappy.compress_raw(content)),
     # As in Kafka, the default level selects the fast compressor.
-    "lz4": lambda content, level: lz4.frame.compress(
-        content, 0 if level == 9 else min(level, 16), block_linked=False, store_size=False
-    ),
-    "zstd": lambda content, level: zstandard.compress(content, min(level, 19)),
+    "lz4": lambda content, level: _lz4_frame(content, 0 if level == 9 else min(level, 16)),
+    "zstd": lambda content, level: zstd.compress(content, min(level, 19)),
 }
 """In the order of Kafka's codes. A higher level of zstd would need hundreds of megabytes."""
+
+
+def _lz4_frame(content: bytes, level: int) -> bytes:
+    """Kafka's clients read only independent blocks."""
+    stream = cramjam.lz4.Compressor(level, content_checksum=False, block_linked=False)
+    stream.compress(content)
+    return bytes(stream.finish())
 
 
 async def recompressed(checked: Inbound, rules: ProduceRules) -> Inbound:
