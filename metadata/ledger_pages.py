@@ -22,6 +22,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
+from itertools import batched
 from typing import Annotated, Any, Final
 
 from magnetar.errors import AlreadyExists, InvalidFrame, NotEmpty, NotFound
@@ -225,8 +226,7 @@ class LedgerPages:
         longer refers to the page.
         """
         pages: list[LedgerPage] = []
-        for start in range(0, len(names), AT_ONCE):
-            some = names[start : start + AT_ONCE]
+        for some in batched(names, AT_ONCE, strict=False):
             pages += await asyncio.gather(*(self._read(topic, page) for page in some))
         return tuple(pages)
 
@@ -252,8 +252,8 @@ class LedgerPages:
                 await create_settled(self._store, paths.ledger_page(topic, name), new[name])
 
         names = [*new]
-        for start in range(0, len(names), AT_ONCE):
-            await asyncio.gather(*map(one, names[start : start + AT_ONCE]))
+        for some in batched(names, AT_ONCE, strict=False):
+            await asyncio.gather(*map(one, some))
 
     async def delete(self, topic: str, names: Sequence[str]) -> None:
         """Delete the named pages, ignoring missing ones."""
@@ -262,8 +262,8 @@ class LedgerPages:
             with contextlib.suppress(NotFound):
                 await delete_settled(self._store, paths.ledger_page(topic, name))
 
-        for start in range(0, len(names), AT_ONCE):
-            await asyncio.gather(*map(one, names[start : start + AT_ONCE]))
+        for some in batched(names, AT_ONCE, strict=False):
+            await asyncio.gather(*map(one, some))
 
     async def forget(self, topic: str) -> None:
         """Delete the remaining pages of a deleted topic, unless the topic has been recreated."""

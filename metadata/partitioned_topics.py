@@ -14,6 +14,7 @@ index.
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from itertools import batched
 from typing import Annotated, Final
 
 from magnetar.errors import AlreadyExists, BadVersion, InvalidArgument, NotFound
@@ -190,8 +191,7 @@ class PartitionedTopicRepository:
         folder = paths.partitioned_topics_of(tenant, namespace)
         names = await names_in_buckets(self._store, folder, tenant, namespace)
         topics: dict[str, PartitionedTopicRecord | None] = {}
-        for start in range(0, len(names), READ_AT_ONCE):
-            some = names[start : start + READ_AT_ONCE]
+        for some in batched(names, READ_AT_ONCE, strict=False):
             records = await asyncio.gather(*map(self._seen, some))
             topics |= {
                 name: record

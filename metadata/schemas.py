@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import batched
 from typing import Annotated, Final, NamedTuple
 
 from magnetar.errors import AlreadyExists, BadVersion, ConnectionLoss, NotFound
@@ -148,8 +149,8 @@ class SchemaRepository:
     async def subjects(self, tenant: str, namespace: str) -> list[Subject]:
         folder = paths.subjects_of(tenant, namespace)
         buckets, names = await child_names(self._store, folder), list[str]()
-        for start in range(0, len(buckets), BUCKETS_AT_ONCE):
-            some = (f"{folder}/{bucket}" for bucket in buckets[start : start + BUCKETS_AT_ONCE])
+        for some_buckets in batched(buckets, BUCKETS_AT_ONCE, strict=False):
+            some = (f"{folder}/{bucket}" for bucket in some_buckets)
             for keys in await asyncio.gather(*(child_names(self._store, x) for x in some)):
                 names += keys
         return sorted(Subject(tenant, namespace, paths.decode_name(name)) for name in names)

@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from itertools import chain
+from itertools import batched, chain
 from typing import Annotated, Final
 
 from magnetar.errors import AlreadyClosed, InvalidArgument, InvalidFrame, MetadataError, NotFound
@@ -381,8 +381,8 @@ async def all_topics(
     for tenant in await child_names(store, paths.TOPICS):
         for namespace in await child_names(store, f"{paths.TOPICS}/{tenant}"):
             names = await topics.list(*map(paths.decode_name, (tenant, namespace)))
-            for start in range(0, len(names), TOPICS_AT_ONCE):
-                records = await asyncio.gather(*map(read, names[start : start + TOPICS_AT_ONCE]))
+            for some in batched(names, TOPICS_AT_ONCE, strict=False):
+                records = await asyncio.gather(*map(read, some))
                 for record in filter(None, records):
                     yield record
 
@@ -396,8 +396,7 @@ async def names_in_buckets(
     """
     buckets = await child_names(store, folder)
     names: list[str] = []
-    for start in range(0, len(buckets), BUCKETS_AT_ONCE):
-        some = buckets[start : start + BUCKETS_AT_ONCE]
+    for some in batched(buckets, BUCKETS_AT_ONCE, strict=False):
         lists = await asyncio.gather(*(child_names(store, f"{folder}/{bucket}") for bucket in some))
         for part in chain.from_iterable(lists):
             names.append(f"{paths.PERSISTENT}{tenant}/{namespace}/{paths.decode_name(part)}")

@@ -6,7 +6,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import chain
+from itertools import batched, chain
 from typing import Annotated, Final
 
 from magnetar.errors import BadVersion, NotEmpty, NotFound
@@ -107,7 +107,7 @@ def decode_key_owner(value: bytes) -> str:
 
 
 def _batches(names: list[str]) -> list[list[str]]:
-    return [names[at : at + BUCKETS_AT_ONCE] for at in range(0, len(names), BUCKETS_AT_ONCE)]
+    return [some for some in batched(names, BUCKETS_AT_ONCE, strict=False)]
 
 
 class UserRepository:
