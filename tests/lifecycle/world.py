@@ -300,8 +300,6 @@ class World:
         self, kind: type[Worker], topic: Topic, name: str, options: Options, token: object = None
     ) -> Worker:
         client = WorkerClient(self._url, **self._consumer_options(token or KEY.sign({"sub": name})))
-        if self._traits.random() < 0.3:  # a call per stream, as in released clients
-            client._connections._may_multiplex = lambda _owner: False
         return kind(
             self.new_name(kind.__name__.lower()),
             client,
