@@ -106,10 +106,6 @@ def decode_key_owner(value: bytes) -> str:
     return decode_field("access key", value, "user", str)
 
 
-def _batches(names: list[str]) -> list[list[str]]:
-    return [some for some in batched(names, BUCKETS_AT_ONCE, strict=False)]
-
-
 class UserRepository:
     """Stores the records of users under compare-and-set."""
 
@@ -140,7 +136,7 @@ class UserRepository:
         """Return the sorted names of a tenant's users."""
         folder = paths.users_of(tenant)
         names: list[str] = []
-        for some in _batches(await child_names(self._store, folder)):
+        for some in batched(await child_names(self._store, folder), BUCKETS_AT_ONCE, strict=False):
             lists = await asyncio.gather(*(child_names(self._store, f"{folder}/{b}") for b in some))
             names += map(paths.decode_name, chain.from_iterable(lists))
         return sorted(names)
@@ -155,7 +151,7 @@ class UserRepository:
             names = await child_names(self._store, f"{folder}/{bucket}")
             if not await is_gone():
                 return
-            for some in _batches(names):
+            for some in batched(names, BUCKETS_AT_ONCE, strict=False):
                 await asyncio.gather(
                     *(self._remove(f"{folder}/{bucket}/{child}") for child in some)
                 )
