@@ -33,7 +33,9 @@ class DamageReport:
         storage = self._storage
         damaged = {file_id for file_id, _ in self._places()}
         for ledger_id, entry_id in storage.reader.damaged_entries:
-            damaged |= {one.file_id for one in storage.index.locate(ledger_id, entry_id, 1, 0)}
+            damaged |= {
+                record.file_id for record in storage.index.locate(ledger_id, entry_id, 1, 0)
+            }
         return damaged & storage.files.listed
 
     async def find_gaps(self) -> None:

@@ -77,7 +77,7 @@ class ReplayOutcome:
     @property
     def keeps_tail(self) -> bool:
         """Whether something after the mark could not be read."""
-        ends = (LogPosition(one.start.file_id, one.end) for one in self.unread)
+        ends = (LogPosition(damage.start.file_id, damage.end) for damage in self.unread)
         return any(end > self.mark and not is_run(end.file_id) for end in ends)
 
     @property
@@ -126,31 +126,31 @@ class LogPass:
             if file_id < start.file_id:
                 continue
             first = end = start.offset if file_id == start.file_id else 0
-            for found in scan_file(self._files[file_id], file_id, first):
-                self._process(found)
+            for region in scan_file(self._files[file_id], file_id, first):
+                self._process(region)
                 scanned += 1
-                if isinstance(found, FoundCommit):
-                    end = found.header.end
+                if isinstance(region, FoundCommit):
+                    end = region.header.end
                 if scanned % 64 == 0:
                     self._files.replayed_bytes = before + end - first
                     await yield_to_loop()  # let sessions and health checks run meanwhile
             before += end - first
             self._files.replayed_bytes = before
 
-    def _process(self, found: FoundCommit | Damage) -> None:
-        if isinstance(found, Damage):
-            self._damages.append(found)
+    def _process(self, region: FoundCommit | Damage) -> None:
+        if isinstance(region, Damage):
+            self._damages.append(region)
             return
-        outcome, header = self._outcome, found.header
+        outcome, header = self._outcome, region.header
         outcome.next_sequence = max(outcome.next_sequence, header.sequence + 1)
         file_id, offset = header.mark
         self._marks[file_id] = max(self._marks.get(file_id, 0), offset)
         outcome.mark = max(outcome.mark, header.mark)
-        if found.is_intact:
-            outcome.end = max(outcome.end, found.end)
-        if found.damage is not None:
-            self._damages.append(found.damage)
-        self._tail.append(found)
+        if region.is_intact:
+            outcome.end = max(outcome.end, region.end)
+        if region.damage is not None:
+            self._damages.append(region.damage)
+        self._tail.append(region)
         while self._tail and self._tail[0].end <= outcome.mark:
             self._apply(self._tail.pop(0))
 
@@ -228,7 +228,9 @@ class LogPass:
 
     def _not_indexed(self, record: FoundRecord) -> list[int]:
         ledger_id, entry_ids = record.header.ledger_id, record.header.entry_ids
-        return [one for one in entry_ids if not self._index.locate(ledger_id, EntryId(one), 1, 0)]
+        return [
+            entry for entry in entry_ids if not self._index.locate(ledger_id, EntryId(entry), 1, 0)
+        ]
 
     def _entries_to_index(self, record: FoundRecord) -> Sequence[int]:
         """Return the record's entry ids, except those for which the index has a better copy."""
@@ -266,15 +268,15 @@ class LogPass:
         therefore cannot be an interrupted write, and counts as corruption.
         """
         self._write()
-        for found in scan_file(self._files[file_id], file_id):
-            if isinstance(found, Damage):
-                self._note(found, was_synced=True)
+        for region in scan_file(self._files[file_id], file_id):
+            if isinstance(region, Damage):
+                self._note(region, was_synced=True)
                 continue
-            if found.damage is not None:
-                self._note(found.damage, was_synced=True)
-            for record in found.records:
+            if region.damage is not None:
+                self._note(region.damage, was_synced=True)
+            for record in region.records:
                 if record.header.kind == RecordKind.ADD:
-                    self._apply_add(found, record)
+                    self._apply_add(region, record)
             await yield_to_loop()
 
     def _write(self) -> None:

@@ -176,7 +176,9 @@ class FoundCommit:
 
     def damage_in(self, start: int, end: int) -> Damage:
         """Describe a damaged part of the commit."""
-        places = tuple(one for one in self.unreadable if one.start < end and start < one.end)
+        places = tuple(
+            pages for pages in self.unreadable if pages.start < end and start < pages.end
+        )
         return Damage(LogPosition(self.file_id, start), end, places)
 
 
@@ -233,8 +235,8 @@ def missing_before(file: Readable, file_id: FileId, end: int) -> Iterator[Damage
     pages = _Pages(file, file_id)
     if pages.read(end - 1, 1) != b"\0":
         return
-    for found in scan_file(file, file_id, _last_commit_before(pages, end)):
-        damage = found if isinstance(found, Damage) else found.damage
+    for region in scan_file(file, file_id, _last_commit_before(pages, end)):
+        damage = region if isinstance(region, Damage) else region.damage
         if damage is not None and damage.start.offset < end and not damage.unreadable:
             yield damage
 

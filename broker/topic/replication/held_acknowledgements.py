@@ -36,14 +36,14 @@ class _Goal:
 def _is_at_peers(part: TopicStats, end: int) -> bool:
     """Return whether a peer has the messages below an offset, and no connected peer lacks them."""
     links = part.replication
-    lacking = [one for one in links if one.backlog_messages and one.confirmed_offset < end]
-    return len(lacking) < len(links) and not any(one.connected for one in lacking)
+    lacking = [link for link in links if link.backlog_messages and link.confirmed_offset < end]
+    return len(lacking) < len(links) and not any(link.connected for link in lacking)
 
 
 def _has_waiting_letters(part: TopicStats) -> bool:
-    durable = [one for one in part.subscriptions if one.durable]
-    keepers = [one for one in durable if one.name == REDRIVE] or durable
-    return any(one.backlog_messages for one in keepers) if keepers else part.messages > 0
+    durable = [stats for stats in part.subscriptions if stats.durable]
+    keepers = [stats for stats in durable if stats.name == REDRIVE] or durable
+    return any(stats.backlog_messages for stats in keepers) if keepers else part.messages > 0
 
 
 class HeldAcknowledgements:

@@ -59,7 +59,7 @@ class MessagesPassed:
 
 
 def write_ranges(out: Writer, ranges: PassedRanges) -> Writer:
-    return out.ranges([one[:2] for one in ranges]).values(*(one[2] for one in ranges))
+    return out.ranges([span[:2] for span in ranges]).values(*(span[2] for span in ranges))
 
 
 def read_ranges(data: FieldReader) -> PassedRanges:
@@ -79,7 +79,7 @@ class SkipHistory:
     __slots__ = ("_ranges",)
 
     def __init__(self, ranges: Iterable[PassedRange] = ()) -> None:
-        self._ranges = [one for one in ranges if one[0] < one[1]]
+        self._ranges = [span for span in ranges if span[0] < span[1]]
 
     @property
     def ranges(self) -> PassedRanges:
@@ -97,16 +97,16 @@ class SkipHistory:
         ranges = self._ranges
         start, stop = bisect_left(ranges, first, key=_END), bisect_right(ranges, end, key=_FIRST)
         before, after = list[PassedRange](), list[PassedRange]()
-        if start < stop and (one := ranges[start])[0] < first:
-            if one[2] is cause:
-                first = one[0]
+        if start < stop and (span := ranges[start])[0] < first:
+            if span[2] is cause:
+                first = span[0]
             else:
-                before.append((one[0], first, one[2]))
-        if start < stop and (one := ranges[stop - 1])[1] > end:
-            if one[2] is cause:
-                end = one[1]
+                before.append((span[0], first, span[2]))
+        if start < stop and (span := ranges[stop - 1])[1] > end:
+            if span[2] is cause:
+                end = span[1]
             else:
-                after.append((end, one[1], one[2]))
+                after.append((end, span[1], span[2]))
         ranges[start:stop] = [*before, *(() if cause is None else [(first, end, cause)]), *after]
         if (excess := len(ranges) - MAX_RANGES) > 0:
             ranges[: excess + 1] = [(ranges[0][0], ranges[excess][1], Cause.UNKNOWN)]
@@ -118,17 +118,17 @@ class SkipHistory:
 
         If there are too many, the whole range becomes unknown, which also bounds the work.
         """
-        found = [*islice(parts, MAX_RANGES + 1)]
-        if len(found) > MAX_RANGES:
+        skipped = [*islice(parts, MAX_RANGES + 1)]
+        if len(skipped) > MAX_RANGES:
             self.put(first, end, Cause.UNKNOWN)
         else:
-            for part in found:
+            for part in skipped:
                 self.put(*part, cause)
-        return bool(found)
+        return bool(skipped)
 
     def fill(self, first: int, end: int, cause: Cause) -> None:
         """Give a cause to those ordinals of a range that have none."""
         known = self.ranges
         self._ranges = [(first, end, cause)] if first < end else []
-        for one in known:
-            self.put(*one)
+        for span in known:
+            self.put(*span)

@@ -59,7 +59,7 @@ class AbsentConsumers:
         if (
             self._subscription.dispatcher.mode.single_consumer
             and self._returning(request) is None
-            and any(one.lost_access for one in self._timers)
+            and any(absent.lost_access for absent in self._timers)
         ):
             raise ConnectionFailed(
                 "the subscription is reserved for a consumer that may reconnect with new"
@@ -98,12 +98,16 @@ class AbsentConsumers:
 
     def _returning(self, request: OpenConsumer) -> ConsumerSession | None:
         token = request.return_token if request.reports_begun else _identity(request)
-        found = next((one for one in self._timers if one.return_token == token), None)
-        if found is None and not request.reports_begun and request.consumer_name:
+        returning = next((absent for absent in self._timers if absent.return_token == token), None)
+        if returning is None and not request.reports_begun and request.consumer_name:
             client = token.rpartition(" ")[0]  # it may have a new connection
-            alike = (one for one in self._timers if one.return_token.rpartition(" ")[0] == client)
+            alike = (
+                absent
+                for absent in self._timers
+                if absent.return_token.rpartition(" ")[0] == client
+            )
             return next(alike, None)
-        return found
+        return returning
 
     def _end(self, consumer: ConsumerSession) -> None:
         timer = self._timers.pop(consumer, None)
