@@ -15,7 +15,7 @@ class FileCalls(Protocol):
     """The calls of a file system. All block, and raise OSError."""
 
     def write_synced(self, path: Path, content: bytes, mode: int, *, is_new: bool) -> None:
-        """Write a whole file and sync it. If `is_new`, the file must not exist."""
+        """Write and sync a whole file, or leave no part of it. If `is_new`, it must not exist."""
 
     def rename(self, source: Path, target: Path) -> None: ...
 
@@ -27,10 +27,15 @@ class FileCalls(Protocol):
 class _SystemCalls:
     def write_synced(self, path: Path, content: bytes, mode: int, *, is_new: bool) -> None:
         flags = os.O_WRONLY | os.O_CREAT | (os.O_EXCL if is_new else os.O_TRUNC)
-        with os.fdopen(os.open(path, flags, mode), "wb") as file:
-            file.write(content)
-            file.flush()
-            sync_file(file.fileno())
+        descriptor = os.open(path, flags, mode)
+        try:
+            with os.fdopen(descriptor, "wb") as file:
+                file.write(content)
+                file.flush()
+                sync_file(descriptor)
+        except OSError:
+            self.remove(path)
+            raise
 
     def rename(self, source: Path, target: Path) -> None:
         source.replace(target)
