@@ -49,7 +49,7 @@ class SyncHook:
 
         self.heal()
         sizes = self._sizes.open("w", buffering=1)
-        real_write, real_append = os.pwrite, FileAppendFile._append
+        real_write, real_sync, real_append = os.pwrite, os.fdatasync, FileAppendFile._append
 
         def write(descriptor: int, data: bytes, offset: int) -> int:
             count = real_write(descriptor, data, offset)
@@ -57,12 +57,16 @@ class SyncHook:
                 self._suffer_fault()
             return count
 
+        def sync(descriptor: int) -> None:
+            self._suffer_fault()
+            real_sync(descriptor)
+
         def append(file: FileAppendFile, parts: list[bytes]) -> int:
             end = real_append(file, parts)
             sizes.write(f"{end} {file._path.resolve()}\n")
             return end
 
-        os.pwrite, FileAppendFile._append = write, append
+        os.pwrite, os.fdatasync, FileAppendFile._append = write, sync, append
 
     def _suffer_fault(self) -> None:
         if fault := self._fault.read_text():
