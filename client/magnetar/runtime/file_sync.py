@@ -43,9 +43,13 @@ def make_folder(path: Path, mode: int = 0o777) -> None:
     """Create a folder and its missing parents, and sync the entry of each."""
     if path.is_dir():
         return
-    if path.parent != path:
+    try:
+        path.mkdir(mode, exist_ok=True)
+    except FileNotFoundError:
+        if path.parent == path:
+            raise
         make_folder(path.parent)
-    path.mkdir(mode, exist_ok=True)
+        path.mkdir(mode, exist_ok=True)
     sync_folder(path.parent)
 
 

@@ -121,7 +121,7 @@ async def test_only_registered_addresses_are_contacted():
                 await client.create_producer(f"t{number}")
         connections = east.node._peer_links.connections("west")
 
-        owner = await connections.owner_of(other.broker.registry.all()[0].name)
+        owner = await connections.lookup.owner_of(other.broker.registry.all()[0].name)
 
         assert (owner.address, owner.relay) == (str(west.node.address), True)
         with pytest.raises(LinkLost, match="not in the service URL"):

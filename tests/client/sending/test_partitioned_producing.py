@@ -2,8 +2,10 @@
 
 import asyncio
 import inspect
+from annotationlib import Format
 from collections import Counter
 from collections.abc import AsyncIterator
+from functools import partial
 
 import pytest
 
@@ -74,7 +76,8 @@ async def test_it_offers_what_a_producer_of_one_topic_offers() -> None:
         theirs, ours = getattr(Producer, name), getattr(PartitionedProducer, name, None)
         assert ours is not None, f"PartitionedProducer has no {name}"
         if inspect.isfunction(theirs):
-            assert inspect.signature(theirs) == inspect.signature(ours), name
+            signature = partial(inspect.signature, annotation_format=Format.STRING)
+            assert signature(theirs) == signature(ours), name
 
 
 async def test_the_same_key_goes_to_the_partition_that_its_hash_names(client: Client) -> None:
