@@ -125,7 +125,7 @@ async def test_only_registered_addresses_are_contacted():
 
         assert (owner.address, owner.relay) == (str(west.node.address), True)
         with pytest.raises(LinkLost, match="not in the service URL"):
-            await connections.reach(str(other.address))
+            await connections.channels.reach(str(other.address))
 
 
 async def test_a_peer_that_is_registered_under_the_wrong_name_says_so():
