@@ -3,7 +3,6 @@
 import asyncio
 import gzip
 from collections.abc import Callable
-from compression import zstd
 from dataclasses import replace
 from typing import Final
 
@@ -12,6 +11,7 @@ import cramjam
 from broker.protocols.kafka.configs import ProduceRules
 from broker.protocols.kafka.inbound import Inbound, check_size
 from magnetar.entry import kafka
+from magnetar.entry.compression import zstd_compressed
 
 _COMPRESS: Final[dict[str, Callable[[bytes, int], bytes]]] = {
     "uncompressed": lambda content, _: content,
@@ -19,7 +19,7 @@ _COMPRESS: Final[dict[str, Callable[[bytes, int], bytes]]] = {
     "snappy": lambda content, _: bytes(cramjam.snappy.compress_raw(content)),
     # As in Kafka, the default level selects the fast compressor.
     "lz4": lambda content, level: _lz4_frame(content, 0 if level == 9 else min(level, 16)),
-    "zstd": lambda content, level: zstd.compress(content, min(level, 19)),
+    "zstd": lambda content, level: zstd_compressed(content, min(level, 19)),
 }
 """In the order of Kafka's codes. A higher level of zstd would need hundreds of megabytes."""
 

@@ -47,8 +47,12 @@ def compress(payload: bytes, codec: Codec) -> bytes:
     if codec is Codec.LZ4:
         return bytes(_cramjam().lz4.compress_block(payload, store_size=False))
     if codec is Codec.ZSTD:
-        return bytes(_zstd().compress(payload, ZSTD_LEVEL))
+        return zstd_compressed(payload, ZSTD_LEVEL)
     return payload
+
+
+def zstd_compressed(content: bytes, level: int) -> bytes:
+    return bytes(_zstd().compress(content, level))
 
 
 def decompress(stored: memoryview, codec: Codec, uncompressed_bytes: int) -> bytes:
